@@ -31,6 +31,7 @@ from swarm.basics.names import MANAGER_TLS_NAME
 from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.retry import Backoff
+from swarm.concurrency.timers import aligned
 from swarm.identity.peers import TlsMaterial
 from swarm.rpc.channels import open_session_channel
 from swarm.rpc.probe import Probe
@@ -348,7 +349,7 @@ class SessionClient:
             if self._has_choice() and self._renewal.must_leave(began, now):
                 self._renewal.left()
                 raise Unavailable(f"manager {address} does not answer this node's requests for a lease")
-            await asyncio.sleep(self._renewal.check_interval(now))
+            await asyncio.sleep(aligned(self._renewal.check_interval(now)))
 
     def _has_choice(self) -> bool:
         return len(set(self.managers())) > 1
@@ -452,6 +453,10 @@ class SessionClient:
         if sent_leaving and not self._leaving:
             raise Unavailable("this node does not leave the swarm after all")
 
+    def _next_heartbeat(self, last: float) -> float:
+        """Heartbeats of the usual period share the wake-up at each whole second. Those of a large swarm stay spread."""
+        return math.floor(last) + 1.0 if self._heartbeat == DEFAULT_HEARTBEAT else last + self._heartbeat
+
     async def _send(self, call: Any) -> None:  # noqa: C901
         """Sends everything that is waiting, and a heartbeat at least once per period."""
         acknowledged = 0
@@ -486,10 +491,10 @@ class SessionClient:
                 if self._outbox.large_swarm:  # it counts as a heartbeat
                     heartbeat_at = self.clock.monotonic()
             now = self.clock.monotonic()
-            if now >= min(heartbeat_at + self._heartbeat, self._renewal.next_request_at()):
+            if now >= min(self._next_heartbeat(heartbeat_at), self._renewal.next_request_at()):
                 request = self.handler.lease_request()
                 self._renewal.asked(now, is_needed=bool(request))
-                if request or now >= heartbeat_at + self._heartbeat:
+                if request or now >= self._next_heartbeat(heartbeat_at):
                     await call.write(dispatcher.AgentMessage(heartbeat=dispatcher.Heartbeat(lease_request=request)))
                     self.heartbeats += 1
                     heartbeat_at = now
@@ -498,7 +503,7 @@ class SessionClient:
                 continue
             due = self._outbox.due_at()
             until = min(
-                heartbeat_at + self._heartbeat, self._renewal.next_request_at(), math.inf if due is None else due
+                self._next_heartbeat(heartbeat_at), self._renewal.next_request_at(), math.inf if due is None else due
             )
             if min(self._applied_index, self._awaited_index) > acknowledged:
                 until = min(until, ack_at)

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 
 from swarm.basics.errors import SwarmError
 from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.timers import aligned
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import Consensus, ConsensusStatus
@@ -122,7 +123,7 @@ class RoleKeeper:
         with self._store.changes(kinds.NODE) as watch:
             while True:
                 await self._reconcile()
-                await watch.next_within(CHECK_INTERVAL)
+                await watch.next_within(aligned(CHECK_INTERVAL))
 
     async def _reconcile(self) -> None:
         """Takes steps until none is left or one fails. The next check retries a failed step."""

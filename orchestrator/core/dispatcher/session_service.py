@@ -25,6 +25,7 @@ import grpc
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import InvalidArgument, ResourceExhausted, SwarmError, Unauthenticated, Unavailable
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.timers import aligned
 from swarm.rpc.limits import RateLimit
 from swarm.rpc.servers import caller_address, current_peer
 from swarm.rules.upgrade_routes import agent_refusal, is_too_old
@@ -67,7 +68,7 @@ class Refusal:
 
 async def _next_messages(session: AgentSession) -> list[bytes]:
     try:
-        async with asyncio.timeout(seconds_of(session.settings.keepalive_period)):
+        async with asyncio.timeout(aligned(seconds_of(session.settings.keepalive_period))):
             return await session.outbox.next()
     except TimeoutError:
         return [dispatcher.ManagerMessage(keepalive=dispatcher.Keepalive()).SerializeToString()]

@@ -28,6 +28,10 @@ class Pulse:
         """Returns at the next beat. It misses a beat that comes before it is awaited; `wait_until` does not."""
         await self._beat.wait()
 
+    async def within(self, timeout: float) -> bool:
+        """Whether the next beat comes within `timeout` seconds."""
+        return await self.wait_until(self._beat.is_set, timeout)
+
     async def wait_until(self, condition: Callable[[], object], timeout: float | None = None) -> bool:
         """Whether `condition` became true within `timeout` seconds. Without a timeout, it waits until then."""
         if condition():

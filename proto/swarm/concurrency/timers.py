@@ -1,8 +1,19 @@
 """Lets the periodic checks of a process share their wake-ups. In an idle daemon, waking costs more than most checks."""
 
 import asyncio
+import math
 
 from swarm.basics.clock import TOLERANCE, Clock
+
+_EARLY = 1e-3  # seconds by which a timer may fire before its time
+
+
+def aligned(seconds: float) -> float:
+    """A delay of at most `seconds` that ends at a whole second of the loop's clock, or else at a multiple of `seconds`.
+
+    It is for checks that must not be late. If each follows the last, they are `seconds` apart."""
+    now, step = asyncio.get_running_loop().time(), min(seconds, 1.0)
+    return math.floor((now + seconds + _EARLY) / step) * step - now if step > _EARLY else seconds
 
 
 def about(seconds: float) -> float:

@@ -34,7 +34,7 @@ async def keep_small(period: float = 1.0) -> None:
     these as soon as some have piled up. A large one waits until it has grown by a quarter, or for ten minutes.
     That is because a manager stops for 0.1 s for each thousand sessions.
     """
-    import asyncio  # imported late, because short-lived processes use only `bound_heaps`
+    from swarm.concurrency.timers import sleep_about  # late, because short-lived processes need no asyncio
 
     waited, left = 0.0, sys.getallocatedblocks()
     while True:
@@ -45,7 +45,7 @@ async def keep_small(period: float = 1.0) -> None:
             gc.collect()
             waited, left = 0.0, sys.getallocatedblocks()
         release_free_memory()
-        await asyncio.sleep(pause := period * (1 if has_garbage else 5 if is_small else 10))
+        await sleep_about(pause := period * (1 if has_garbage else 5 if is_small else 10))
         waited += pause
 
 

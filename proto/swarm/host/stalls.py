@@ -18,6 +18,7 @@ import traceback
 from collections.abc import Iterator
 from typing import Any
 
+from swarm.concurrency.timers import aligned
 from swarm.host import durable
 
 STALL_THRESHOLD = 5.0  # seconds; a manager that stalls for a whole election timeout is useless
@@ -33,7 +34,7 @@ class _Watchdog(threading.Thread):
 
     def run(self) -> None:
         reported = 0.0  # time stamp of the stall that was reported last
-        while not self._stopped.wait(self.period):
+        while not self._stopped.wait(max(self.period, self.last_beat + self._threshold - time.monotonic())):
             last_beat = self.last_beat
             if last_beat != reported and time.monotonic() - last_beat > self._threshold:
                 reported = last_beat
@@ -53,7 +54,7 @@ def reported(loop: asyncio.AbstractEventLoop, threshold: float = STALL_THRESHOLD
     def beat() -> None:
         nonlocal timer
         watchdog.last_beat = time.monotonic()
-        timer = loop.call_later(watchdog.period, beat)
+        timer = loop.call_later(aligned(watchdog.period), beat)
 
     beat()
     watchdog.start()

@@ -49,6 +49,7 @@ from swarm.basics.errors import (
     to_status,
 )
 from swarm.basics.names import SOCKET_GROUP
+from swarm.concurrency.timers import aligned
 from swarm.host.labs import give_to_owner
 from swarm.identity.authorization import Action, acts_as_user, allowed, authorize
 from swarm.identity.peers import (
@@ -455,7 +456,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         async with CancellableStream(responses) as pumped:
             while True:
                 try:
-                    async with asyncio.timeout(self.check_period) as period:
+                    async with asyncio.timeout(aligned(self.check_period)) as period:
                         response = await anext(pumped)
                 except StopAsyncIteration:
                     return
