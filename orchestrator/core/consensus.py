@@ -117,7 +117,7 @@ class Consensus(Protocol):
     def check_leader(self) -> None:
         """Finds out whether the leader is gone, so that an idle swarm elects another as soon as a busy one.
 
-        Call this before waiting for the leader."""
+        Call this before waiting for the leader, and if another manager has fallen silent."""
         ...
 
     def is_current(self) -> bool:

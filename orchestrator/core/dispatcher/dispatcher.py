@@ -29,7 +29,7 @@ from orchestrator.core.consensus import Leadership
 from orchestrator.core.dispatcher.assignments.large_services import Threshold
 from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.assignments.tracker import Mirrors
-from orchestrator.core.dispatcher.liveness import LEADERLESS_CHECKS, LeaderContact
+from orchestrator.core.dispatcher.liveness import BEAT_MARGIN, LEADER_BEAT, LEADERLESS_CHECKS, LeaderContact
 from orchestrator.core.dispatcher.sessions.outbox import Outbox
 from orchestrator.core.dispatcher.sessions.send_queue import BATCH, SendQueue
 from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, AgentSession, wanted_of
@@ -55,7 +55,7 @@ class Dispatcher:
 
     def __init__(
         self, store: Store, *, node_id: str, leadership: Callable[[], Leadership], make_uplink: MakeUplink,
-        election_timeout: Callable[[], float], is_current: Callable[[], bool],
+        election_timeout: Callable[[], float], is_current: Callable[[], bool], check_leader: Callable[[], None],
         call_priority: CallPriority, clock: Clock, ids: IdSource, faults: Faults = STRICT,
     ) -> None:  # fmt: skip
         self.node_id = node_id
@@ -70,6 +70,7 @@ class Dispatcher:
         self._leadership = leadership
         self.election_timeout = election_timeout
         self._is_current = is_current
+        self.check_leader = check_leader
         self._make_uplink = make_uplink
         self.mirrors = Mirrors(store.snapshot(), Threshold.configured(), seed=node_id, faults=faults)
         self._samples_changed = False
@@ -80,6 +81,7 @@ class Dispatcher:
         self._previous_leader = ""
         self._leadership_changed = asyncio.Event()
         self._leader_contact = LeaderContact()
+        self._leader_beat = Pulse()
         self.dismissed = False  # whether the leader accepts bundles said that this node is no longer a manager
         self._period_from_leader: float | None = None
         self._watermark = 0
@@ -253,6 +255,7 @@ class Dispatcher:
         The contact counts only if this manager's replica is current, because agents act on the roles that it sends.
         """
         self.dismissed = False
+        self._leader_beat.beat()
         had_one = self.has_leader
         if self._is_current():
             self._leader_contact.heard(self.clock.monotonic())
@@ -449,14 +452,19 @@ class Dispatcher:
         return [self._sessions[id_] for node_id in node_ids for id_ in self._by_node.get(node_id, ())]
 
     async def _watch_leader(self) -> None:
-        """Ends the sessions if this manager hears no leader for too long."""
+        """Ends the sessions if this manager hears no leader for too long.
+
+        Raft pauses its own heartbeats in an idle swarm, so it must check the leader as soon as one of these is late."""
+        is_on_time = False
         while True:
             leadership = self._leadership()
             if leadership.is_leader and leadership.ready:
                 self.leader_alive()
             if not self._leader_contact.check(self.clock.monotonic(), self.period):
                 self.end_all(dispatcher.SESSION_END_REASON_NO_LEADER, "this manager knows no leader; try another one")
-            await asyncio.sleep(self.period / LEADERLESS_CHECKS)
+            timeout = LEADER_BEAT + BEAT_MARGIN if is_on_time else self.period / LEADERLESS_CHECKS
+            if not (is_on_time := await self._leader_beat.within(timeout)):
+                self.check_leader()
 
     async def _follow_leadership(self) -> None:
         """Runs one uplink at a time: the one for the current leadership."""

@@ -38,9 +38,12 @@ MASS_SILENCE_NODES = 10  # silent nodes, at least, that count as many
 SLOW_SHARE = 1 / 20  # of all nodes: so many whose agents are alive count as many
 LOST_SHARE = 1 / 3  # the same for the others
 MAX_SPREAD = 1.5  # seconds by which the last heartbeats of nodes differ if they fall silent together
-TICK = 0.25  # seconds between two checks
+TICK = 0.25  # seconds between two checks, unless all nodes are on time
 LEADER_BEAT = 1.0  # seconds between two heartbeats of the leader to a follower's relay
-RELAY_BEAT = 4  # relay intervals after which a follower sends a heartbeat, even if it has heard no node
+BEAT_MARGIN = 0.1  # seconds by which such a heartbeat may be late, before Raft checks the leader
+FOLLOWER_BEAT = (
+    LEADER_BEAT + BEAT_MARGIN
+)  # seconds after which a follower sends a heartbeat, even if it has heard no node
 # Seconds in which an agent notices a silent manager (its next heartbeat is not delivered) and opens a session with another one.
 RECONNECT_GRACE = 5.0
 # If `expire` is called later than this many ticks, this process was not running and may have missed heartbeats.
@@ -157,6 +160,18 @@ class Liveness:
         late = [node_id for node_id, deadline in self._deadlines.items() if deadline <= limit]
         return late + [node_id for node_id in self._broken if self._deadlines[node_id] > limit]
 
+    def rest_until(self, then: float) -> bool:
+        """Skips the checks before `then`, if that delays no verdict. Returns whether it does.
+
+        A probe of a silent node needs the last third of the timeout."""
+        limit = then + self.timeout / MISSED_PERIODS
+        if self._earliest < limit:
+            self._earliest = min(self._deadlines.values(), default=math.inf)
+        if self._broken or self._earliest < limit:
+            return False
+        self._checked_at = then - TICK
+        return True
+
     def expire(self, now: float, slow: Collection[str] = (), gone: Collection[str] = ()) -> list[str]:
         """The nodes that have been silent for too long. Each is returned once, until it is heard again.
 
@@ -216,7 +231,8 @@ class LeaderContact:
     def check(self, now: float, period: float) -> bool:
         """Does the same as `is_fresh`, but ignores time in which this process did not run.
 
-        Call it LEADERLESS_CHECKS times in each period. If a call is late, the process was paused and heard nothing.
+        Call it after each heartbeat, and LEADERLESS_CHECKS times in each period while they are missing. If a call is late,
+        the process was paused and heard nothing.
         """
         tick = period / LEADERLESS_CHECKS
         if self._checked is not None and now - self._checked > LATE_TICKS * tick:

@@ -8,7 +8,7 @@ from swarm.basics.clock import Clock
 from swarm.basics.errors import Unavailable
 from swarm.basics.ids import IdSource
 from swarm.identity.peers import TlsMaterial
-from swarm.rpc.channels import open_channel
+from swarm.rpc.channels import SMALL_RESPONSES, open_channel
 from swarm.rpc.probe import Probe
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
@@ -60,6 +60,7 @@ class DispatcherService:
             leadership=consensus.leadership,
             election_timeout=consensus.election_timeout,
             is_current=consensus.is_current,
+            check_leader=consensus.check_leader,
             make_uplink=self._make_uplink,
             call_priority=transactions.call_priority,
             clock=clock,
@@ -99,5 +100,5 @@ class DispatcherService:
     def _channel_to(self, leader_id: str) -> grpc.aio.Channel:
         for status in self._consensus.status().members:
             if status.member.node_id == leader_id:
-                return open_channel(status.member.address, self._tls(), leader_id)
+                return open_channel(status.member.address, self._tls(), leader_id, SMALL_RESPONSES)
         raise Unavailable(f"the address of the leader {leader_id} is not known")

@@ -83,6 +83,7 @@ class Manager:
             make_uplink=self.uplink,
             election_timeout=view.election_timeout,
             is_current=view.is_current,
+            check_leader=view.check_leader,
             call_priority=self.transactions.call_priority,
             clock=swarm.loop,
             ids=swarm.ids,

@@ -37,6 +37,7 @@ async def receivers_during_a_deployment():
         make_uplink=lambda *_: None,
         election_timeout=lambda: 1.0,
         is_current=lambda: True,
+        check_leader=lambda: None,
         call_priority=CallPriority(),
         clock=loop,
         ids=id_source(),

@@ -54,6 +54,11 @@ class Fitness:
         if self._suspicions:
             self._heard_at[node_id] = steady
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no node had a fault or a verdict in the last step."""
+        return not self._concerned
+
     def out_of_service(self) -> list[str]:
         return [node.id for node in self._concerned[:MAX_JUDGED] if is_out_of_service(node)]
 

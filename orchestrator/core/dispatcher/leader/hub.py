@@ -17,6 +17,8 @@ from weakref import WeakValueDictionary
 
 from swarm.basics.errors import Conflict, SwarmError
 from swarm.basics.names import NODE_LEFT
+from swarm.concurrency.pulse import Pulse
+from swarm.concurrency.timers import aligned
 from swarm.rpc.pacing import Pace
 from swarm.rules.task_causes import is_out_of_service
 from swarm.rules.upgrade_routes import agent_refusal, is_too_old
@@ -94,6 +96,7 @@ class LeaderSide:
         self._is_writing_nodes = False
         self._descriptions_written = WeakValueDictionary[str, asyncio.Event]()  # by node id
         self._watermark_stale = asyncio.Event()
+        self._stirred = Pulse()  # ends a rest of the checks
         self._expect_nodes(now)
 
     def _expect_nodes(self, now: float) -> None:
@@ -149,6 +152,7 @@ class LeaderSide:
         node_ids = snapshot.nodes.ids() if concerned is None else concerned
         self._acknowledgements.changed(node_ids, index, max(1, index - self._applied_index))
         self._applied_index = index
+        self._stirred.beat()
         self._watermark_stale.set()
 
     def statuses_queued(self) -> None:
@@ -194,6 +198,7 @@ class LeaderSide:
         """Records that a session has ended. The node still counts as alive until it has been silent for too long."""
         if self._registry.end(node_id, session_id):
             self._liveness.disconnected(node_id, self._hub.clock.monotonic())
+            self._stirred.beat()
             self._acknowledgements.drop(node_id)
             self._watermark_stale.set()
 
@@ -263,12 +268,14 @@ class LeaderSide:
             return
         del self._relays[relay.manager_id]
         self._liveness.manager_lost(relay.manager_id, self._hub.clock.monotonic())
+        self._stirred.beat()
         for claim in self._registry.end_via(relay.manager_id):
             self._acknowledgements.drop(claim.node_id)
         self._watermark_stale.set()
 
     def _intend(self, node_id: str, intent: NodeIntent) -> None:
         self._intents.put(node_id, intent)
+        self._stirred.beat()
         self._intents_waiting.set()
 
     def _end(self, loser: SessionClaim, end: dispatcher.SessionEnd) -> None:
@@ -294,6 +301,7 @@ class LeaderSide:
                 relay.close()
 
     async def _check_liveness(self) -> None:
+        """Checks the nodes in each tick. While there is nothing to watch, it wakes only for the heartbeats to the followers."""
         nodes, next_beat = None, 0.0
         while True:
             now = self._hub.clock.monotonic()
@@ -301,31 +309,37 @@ class LeaderSide:
             if nodes is not self._hub.snapshot.nodes:
                 nodes = self._hub.snapshot.nodes
                 self._forget_removed()
-            silent = [self._hub.snapshot.nodes.get(node_id) for node_id in self._liveness.late(now)]
-            slow = self._slow_nodes.among((node for node in silent if node is not None), now, self.period)
-            gone = self._slow_nodes.gone if is_sparse(self._hub.snapshot) else set()
-            for node_id in self._liveness.expire(now, slow, gone):
-                why = (
-                    "its host does not answer"
-                    if node_id in gone
-                    else f"no heartbeat within {self._liveness.timeout:g} s"
-                )
-                log.warning("node %s: %s; it is down", node_id, why)
-                self._down.add(node_id)
-                self._acknowledgements.drop(node_id)
-                self._expected.pop(node_id, None)
-                self._intend(node_id, Down(why))
-            for node_id in [node_id for node_id, until in self._expected.items() if until <= now]:
-                del self._expected[node_id]
-                self._acknowledgements.drop(node_id)
+            late = self._liveness.late(now)
+            self._expire(late, now)
             self._acknowledgements.tick(alive=self._slow_nodes.answering)
             self._judge(now)
-            if now >= next_beat:
-                next_beat = now + LEADER_BEAT - TICK / 2
+            if now >= next_beat - TICK / 2:
+                next_beat = now + aligned(LEADER_BEAT)
                 for relay in self._relays.values():
                     relay.alive(self.period, self._hub.clock.wall())
             self._watermark_stale.set()
-            await asyncio.sleep(TICK)
+            may_rest = not late and self._is_settled() and self._liveness.rest_until(next_beat)
+            if not may_rest or await self._stirred.within(next_beat - self._hub.clock.monotonic()):
+                await asyncio.sleep(aligned(TICK))
+
+    def _is_settled(self) -> bool:
+        is_waiting = self._expected or self._is_writing_nodes
+        return not is_waiting and self._acknowledgements.is_settled and self._fitness.is_idle
+
+    def _expire(self, late: Sequence[str], now: float) -> None:
+        """Probes the late nodes, and declares those down whose time is up."""
+        slow = self._slow_nodes.among(filter(None, map(self._hub.snapshot.nodes.get, late)), now, self.period)
+        gone = self._slow_nodes.gone if is_sparse(self._hub.snapshot) else set()
+        for node_id in self._liveness.expire(now, slow, gone):
+            why = "its host does not answer" if node_id in gone else f"no heartbeat within {self._liveness.timeout:g} s"
+            log.warning("node %s: %s; it is down", node_id, why)
+            self._down.add(node_id)
+            self._acknowledgements.drop(node_id)
+            self._expected.pop(node_id, None)
+            self._intend(node_id, Down(why))
+        for node_id in [node_id for node_id, until in self._expected.items() if until <= now]:
+            del self._expected[node_id]
+            self._acknowledgements.drop(node_id)
 
     def _judge(self, now: float) -> None:
         if not self._is_writing_nodes:  # or the store may still have reports that were withdrawn long ago

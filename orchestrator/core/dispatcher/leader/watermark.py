@@ -42,6 +42,11 @@ class AcknowledgementTable:
     _held: Counter[int] = field(default_factory=Counter)  # acknowledged index → number of awaited pending nodes
     _announced: int = 0
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether each node has acknowledged all that concerns it."""
+        return not self._pending
+
     def expect(self, node_id: str, index: int) -> None:
         """Adds a live node, which must acknowledge everything up to `index`."""
         if node_id not in self._nodes:
@@ -85,7 +90,7 @@ class AcknowledgementTable:
     def tick(self, alive: Iterable[str] = ()) -> None:
         """Counts another tick of waiting for each node with pending acknowledgements.
 
-        Call it once in each TICK. `alive` are silent nodes that are known to be only slow."""
+        Call it once in each TICK, unless the table is settled. `alive` are silent nodes that are known to be only slow."""
         for node_id in list(self._pending):
             self._release(node_id)
             self._nodes[node_id].silent += 1

@@ -14,6 +14,7 @@ A busy manager reads only a few messages of a stream each second. So queued mess
 """
 
 import asyncio
+import contextlib
 import logging
 import random
 from collections.abc import AsyncIterator, Callable
@@ -23,7 +24,9 @@ import grpc
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import NodeRemoved, PermissionDenied, Unavailable, from_rpc
 from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.retry import Backoff
+from swarm.concurrency.timers import aligned
 from swarm.rpc.pacing import Pace
 from swarm.rpc.streams import start_call
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -31,7 +34,7 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 
 from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
-from orchestrator.core.dispatcher.liveness import LEADER_BEAT, RELAY_BEAT, relay_interval
+from orchestrator.core.dispatcher.liveness import FOLLOWER_BEAT, LEADER_BEAT, relay_interval
 from orchestrator.core.dispatcher.sessions.session import AgentSession
 from orchestrator.core.dispatcher.sessions.statuses import StatusBatch
 
@@ -58,6 +61,8 @@ class RelayClient:
         self._rng = rng
         self._queue: asyncio.Queue[dispatcher.RelayUp] | None = None
         self._heard: set[str] = set()
+        self._heard_more = Pulse()  # at the first node, and at the last
+        self._advanced = Pulse()  # the store's index may have risen
         self._programmed: dict[str, int] = {}
         self._watermark = 0
         self._responded = asyncio.Event()
@@ -92,6 +97,8 @@ class RelayClient:
 
     def alive(self, node_id: str) -> None:
         self._heard.add(node_id)
+        if len(self._heard) == 1 or self._has_heard_all():
+            self._heard_more.beat()
 
     def lease_requested(self, session: AgentSession, request: int) -> None:
         relayed = dispatcher.RelayLeaseRequest(node_id=session.node_id, session_id=session.session_id, request=request)
@@ -102,7 +109,7 @@ class RelayClient:
         self._programmed_waiting.set()
 
     def mirrors_changed(self, diff: MirrorDiff | None) -> None:
-        pass  # the leader has its own mirrors
+        self._advanced.beat()  # the leader has its own mirrors, and needs no more
 
     def statuses_queued(self) -> None:
         self._statuses_waiting.set()
@@ -178,10 +185,8 @@ class RelayClient:
         """Sends and receives until the stream breaks. Raises Unavailable."""
         try:
             async with asyncio.TaskGroup() as group:
-                senders = [
-                    group.create_task(coroutine)
-                    for coroutine in (self._send_alive(), self._send_programmed(), self._send_statuses())
-                ]
+                loops = self._send_alive, self._send_programmed, self._repeat_programmed, self._send_statuses
+                senders = [group.create_task(loop()) for loop in loops]
                 reason = await self._receive(call)
                 for sender in senders:
                     sender.cancel()
@@ -228,22 +233,39 @@ class RelayClient:
                 self._hub.leader_alive(seconds_of(message.heartbeat_period))
             case "leader_alive":
                 self._hub.leader_alive()
+                self._advanced.beat()  # no event announces an entry that changes nothing
             case _:
                 pass  # a message of a newer version
 
     async def _send_alive(self) -> None:
-        silent = RELAY_BEAT  # intervals
         while True:
-            if self._heard or silent >= RELAY_BEAT:
-                self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
-                self._heard.clear()
-                silent = 0
-            silent += 1
+            self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
+            self._heard.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(FOLLOWER_BEAT if self._hub.session_count else aligned(LEADER_BEAT)):
+                    await self._collect_heartbeats()
+
+    async def _collect_heartbeats(self) -> None:
+        """Returns one relay interval after the next heartbeat, or when all nodes are heard, but not within an interval."""
+        interval, now = relay_interval(self._hub.period), asyncio.get_running_loop().time
+        rested_at = now() + interval
+        await self._heard_more.wait_until(lambda: self._heard)
+        await self._heard_more.wait_until(self._has_heard_all, interval)
+        await asyncio.sleep(rested_at - now())
+
+    def _has_heard_all(self) -> bool:
+        return len(self._heard) >= self._hub.session_count
+
+    async def _repeat_programmed(self) -> None:
+        """Reports all sessions again while the watermark is behind.
+
+        The leader may expect a later index of a node than the one that this manager sent it. Indexes that change nothing
+        for a node count as programmed, too."""
+        while True:
+            await self._advanced.wait_until(lambda: self._watermark < self._hub.catch_up())
             before = self._hub.catch_up()
             await asyncio.sleep(relay_interval(self._hub.period))
             if self._watermark < before:
-                # The leader may expect a later index of a node than the one that this manager sent it. Indexes that change
-                # nothing for a node count as programmed, too.
                 index = self._hub.catch_up()
                 for session in self._hub.sessions():
                     if session.acknowledged:

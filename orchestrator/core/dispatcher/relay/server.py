@@ -22,12 +22,12 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayServicer
 
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.leader.hub import LeaderSide, relay_reporter
-from orchestrator.core.dispatcher.liveness import RELAY_BEAT, relay_interval
+from orchestrator.core.dispatcher.liveness import BEAT_MARGIN, FOLLOWER_BEAT, relay_interval
 from orchestrator.core.dispatcher.relay.client import MAXIMUM_QUEUE, silence_timeout
 
 log = logging.getLogger(__name__)
 
-SILENT_TICKS = RELAY_BEAT + 2  # relay intervals without a message, after which a follower counts as silent
+SILENT_TICKS = 6  # relay intervals without a message, after which a follower counts as silent
 
 
 class RelayConnection:
@@ -119,6 +119,8 @@ class RelayServicer(DispatcherRelayServicer):
         try:
             while True:
                 following = asyncio.ensure_future(anext(messages))
+                # This leader may be cut off, and Raft would not notice that during a pause of its heartbeats.
+                check = asyncio.get_running_loop().call_later(FOLLOWER_BEAT + BEAT_MARGIN, self._hub.check_leader)
                 try:
                     while True:
                         done, _ = await asyncio.wait({following}, timeout=SILENT_TICKS * relay_interval(leader.period))
@@ -128,6 +130,7 @@ class RelayServicer(DispatcherRelayServicer):
                     message = following.result()
                 finally:
                     following.cancel()
+                    check.cancel()
                 for each in (message, *message.more):
                     self._take(leader, connection, each)
         except StopAsyncIteration:

@@ -28,7 +28,7 @@ def hub() -> Any:
     """As much of a dispatcher as a relay without sessions looks at."""
     return SimpleNamespace(
         node_id="m1", clock=SystemClock(), period=1.0, sessions=list, catch_up=lambda: 0, statuses=NoStatuses(),
-        mirrors=SimpleNamespace(index=0),
+        mirrors=SimpleNamespace(index=0), session_count=0,
         election_timeout=lambda: 0.6,
     )  # fmt: skip
 

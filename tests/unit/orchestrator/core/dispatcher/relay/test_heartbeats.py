@@ -8,12 +8,17 @@ from typing import Any
 from unittest.mock import MagicMock, Mock
 
 import pytest
+from swarm.basics.ids import id_source
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.rpc.call_priority import CallPriority
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
-from orchestrator.core.dispatcher.liveness import relay_interval
+from orchestrator.core.consensus import Leadership
+from orchestrator.core.dispatcher.dispatcher import Dispatcher
+from orchestrator.core.dispatcher.liveness import BEAT_MARGIN, FOLLOWER_BEAT, LEADER_BEAT, relay_interval
 from orchestrator.core.dispatcher.relay import client
 from orchestrator.core.dispatcher.relay.server import SILENT_TICKS
+from orchestrator.core.store import Store
 from tests.unit.orchestrator.core.dispatcher.relay.test_cancelled import hub
 
 pytestmark = pytest.mark.virtual_time
@@ -38,18 +43,64 @@ class Leader:
         return dispatcher.RelayDown()
 
 
-async def test_a_follower_relays_nodes_soon_and_is_otherwise_quiet(monkeypatch) -> None:
-    gap = 1.0
+@pytest.fixture
+def beats(monkeypatch: pytest.MonkeyPatch) -> list[tuple[float, list[str]]]:
     beats: list[tuple[float, list[str]]] = []
     monkeypatch.setattr(client, "start_call", lambda method, requests: Leader(method, requests, beats))
     monkeypatch.setattr(client, "DispatcherRelayStub", Mock())
+    return beats
+
+
+async def test_a_follower_relays_nodes_soon_and_is_otherwise_quiet(beats) -> None:
+    gap = 1.0
     relay = client.RelayClient(hub(), MagicMock(), rng=random.Random(1))
     running = asyncio.create_task(relay.run())
     await asyncio.sleep(5.1)
-    gaps = [later[0] - earlier[0] for earlier, later in itertools.pairwise(beats[1:])]
+    gaps = [later[0] - earlier[0] for earlier, later in itertools.pairwise(beats[2:])]
     assert gaps and gaps == pytest.approx([gap] * len(gaps), abs=0.01)
     assert gap < SILENT_TICKS * INTERVAL
     relay.alive("n1")
-    await asyncio.sleep(INTERVAL)
+    await asyncio.sleep(INTERVAL + 0.01)
     assert beats[-1][1] == ["n1"]
     await cancel_and_wait(running)
+
+
+@pytest.mark.parametrize(("heard", "delay"), [(["n1", "n2"], 0.0), (["n1"], INTERVAL), ([], FOLLOWER_BEAT - 0.5)])
+async def test_a_follower_sends_one_message_when_it_has_heard_its_nodes(beats, heard: list[str], delay: float) -> None:
+    follower = hub()
+    follower.session_count = 2
+    relay = client.RelayClient(follower, MagicMock(), rng=random.Random(1))
+    running = asyncio.create_task(relay.run())
+    await asyncio.sleep(0.5)
+    beats.clear()
+    began = asyncio.get_running_loop().time()
+    for node_id in heard:
+        relay.alive(node_id)
+    await asyncio.sleep(1.0)
+    assert beats == [(pytest.approx(began + delay, abs=0.01), heard)]
+    await cancel_and_wait(running)
+
+
+async def test_a_follower_has_raft_check_a_leader_whose_heartbeat_is_late() -> None:
+    check = Mock()
+    follower = Dispatcher(
+        Store(),
+        node_id="m2",
+        leadership=lambda: Leadership(1, "m1", False, False),
+        make_uplink=lambda *_: None,
+        election_timeout=lambda: 0.6,
+        is_current=lambda: True,
+        check_leader=check,
+        call_priority=CallPriority(),
+        clock=Mock(monotonic=asyncio.get_running_loop().time),
+        ids=id_source(),
+    )
+    watching = asyncio.create_task(follower.loops()["leader contact"]())
+    await asyncio.sleep(0.1)
+    for _ in range(10):
+        follower.leader_alive()
+        await asyncio.sleep(LEADER_BEAT)
+    check.assert_not_called()
+    await asyncio.sleep(BEAT_MARGIN + 0.01)
+    check.assert_called_once()
+    await cancel_and_wait(watching)

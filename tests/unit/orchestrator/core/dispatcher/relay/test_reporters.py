@@ -24,7 +24,7 @@ async def test_no_connection_is_taken_for_an_earlier_one(monkeypatch: pytest.Mon
         reporters.append(relay_reporter(connection))
         connection.alive(1.0, 0.0)
 
-    hub: Any = SimpleNamespace(period=1.0, election_timeout=lambda: 0.6)
+    hub: Any = SimpleNamespace(period=1.0, election_timeout=lambda: 0.6, check_leader=lambda: None)
     leader: Any = SimpleNamespace(relay_opened=opened, relay_closed=lambda _: None, period=1.0)
     servicer = RelayServicer(hub, lambda: leader)
 
