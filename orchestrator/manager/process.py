@@ -17,6 +17,7 @@ import logging
 import random
 import signal
 from collections.abc import Iterable
+from dataclasses import replace
 from functools import partial
 
 import grpc
@@ -84,7 +85,7 @@ from orchestrator.core.queries.proxies import is_proxy_address
 from orchestrator.core.queries.standby import may_serve_original
 from orchestrator.core.raft import RaftConfig, RaftNode
 from orchestrator.core.raft.admission import supported_level
-from orchestrator.core.raft.config import CompactionPolicy
+from orchestrator.core.raft.config import CompactionPolicy, Timings
 from orchestrator.core.store import Store, Transactions, collector, levels
 from orchestrator.core.store.events import leader_event
 from orchestrator.core.store.faults import Faults
@@ -131,6 +132,9 @@ log = logging.getLogger(__name__)
 
 READY_TIMEOUT = 20.0  # seconds to wait for the cluster's state before reporting that this manager is ready
 ASK_TIMEOUT = 3.0  # seconds in which another manager must report its feature level
+# Seconds between Raft's heartbeats in an idle swarm. Fewer than those for which followers wait for a leader whose event loop is
+# blocked, because it cannot hear their checks.
+QUIET_PERIODS = 5
 
 
 class Manager:
@@ -246,7 +250,7 @@ class Manager:
         return {
             "scheduling": self._control_loop,
             "leader event": self._record_leadership,
-            "comparison of clocks": self._clocks.run,
+            "comparison of clocks": replace(self._clocks, ask=self._ask_time_once).run,
             "stored times": partial(correct_times, store, transactions, self._clock),
             "roles": RoleKeeper(store, transactions, self.consensus, self._node_id).run,
             "feature level": self._make_feature_keeper().run,
@@ -302,6 +306,7 @@ class Manager:
             tls=self._tls,
             initial_members=(self._member,) if is_bootstrapping(paths) else (),
             data_key=self._keys.log_key,
+            timings=Timings(quiet_periods=QUIET_PERIODS),
             compaction=CompactionPolicy(
                 chosen_entries=lambda: self._raft_settings().snapshot_interval,
                 chosen_keep_entries=lambda: self._raft_settings().kept_entries,
@@ -447,10 +452,13 @@ class Manager:
         return [self._channels.to(member.address, member.node_id) for member in others]
 
     async def _ask_hashes(self, member: Member, request: HashStateRequest) -> StateHashes:
-        return await ask_hashes(self._channels.to(member.address, member.node_id), request)
+        return await self._channels.call_once(member.address, member.node_id, partial(ask_hashes, request=request))
 
     async def _ask_time(self, member: Member) -> float:
         return await ask_time(self._channels.to(member.address, member.node_id))
+
+    async def _ask_time_once(self, member: Member) -> float:
+        return await self._channels.call_once(member.address, member.node_id, ask_time)
 
     def _make_feature_keeper(self) -> FeatureKeeper:
         return FeatureKeeper(

@@ -8,7 +8,7 @@ Each connection takes 100 kB and pings every two seconds. So only some stay open
 
 import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 import grpc
@@ -70,6 +70,13 @@ class PeerChannels:
         if len(self._open) > self._max_channels:
             self._retire(self._open.pop(next(iter(self._open))), math.inf)
         return known.channel
+
+    async def call_once[T](
+        self, address: str, expected_name: str, call: Callable[[grpc.aio.Channel], Awaitable[T]]
+    ) -> T:
+        """Makes a rare call on a connection of its own. The handshake costs less than the pings until the next call."""
+        async with open_channel(address, self._tls(), expected_name) as channel:
+            return await call(channel)
 
     def to_agent(self, node: types_pb2.Node, *, patient: bool = False) -> grpc.aio.Channel:
         """The channel to a node's agent."""

@@ -36,15 +36,17 @@ class Timings:
     outcome_timeout: float = 1.0
     # If nothing was written for this long, heartbeats are this far apart (see `quiet`).
     quiet: float = 1.0
+    # They are this many times as far apart. More than 1 needs an owner that calls `check_leader` if its peers fall silent.
+    quiet_periods: int = 1
 
     def __post_init__(self) -> None:
         if not self.heartbeat * 3 < self.election_min < self.election_max:
             raise ValueError("the election timeout must be longer than three heartbeats, and a range")
 
     def slower(self, factor: float) -> Timings:
-        """All timings but `quiet`, multiplied by `factor`."""
+        """All timings but `quiet`, multiplied by `factor`. Slow managers pause briefly, so that they measure often."""
         scaled = {each.name: getattr(self, each.name) * factor for each in fields(self)}
-        return Timings(**scaled | {"quiet": self.quiet})
+        return Timings(**scaled | {"quiet": self.quiet, "quiet_periods": self.quiet_periods if factor == 1 else 1})
 
 
 @dataclass(frozen=True)

@@ -176,7 +176,7 @@ class RaftNode(Consensus):
         try:
             while not self._stopping.is_set():
                 self._links.ping_loop()
-                if self._links.is_loop_hung():  # heartbeats would keep a leader that serves nobody
+                if self._stalls.is_loop_hung():  # heartbeats would keep a leader that serves nobody
                     self._stopping.wait(_HUNG_LOOP_WAIT)
                     continue
                 core.tick(math.inf)

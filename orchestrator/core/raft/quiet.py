@@ -1,10 +1,12 @@
 """Slows the heartbeats while nothing is written, because they are most of what an idle manager does.
 
 If the log has not grown for `Timings.quiet` seconds and all connected members hold it, each heartbeat announces a *pause*.
-Once they have all responded, the leader sends nothing for that long. On both sides, silence counts only after the pause.
+Once they have all responded, the leader sends nothing for `Timings.quiet_periods` times that long. On both sides, silence
+counts only after the pause.
 
 A pause would delay the election after a cut link. So a follower whose caller waits for the leader *checks* it: all members
 end the pause, and a live leader sends a heartbeat at once. A request for votes and a closed connection end it too.
+The dispatchers of the managers exchange heartbeats anyway, and check the leader if one is late.
 
 Only timeouts change. Commits and reads still need responses from a majority, so safety does not depend on this module.
 """
@@ -37,7 +39,8 @@ class Quiet(Commands):
             self.paused_until = 0.0
             self.last_response.update({node: min(when, now) for node, when in self.last_response.items()})
         is_quiet = now >= self._grown[1] + self.timings.quiet and self._all_can_pause()
-        self.pause = max(0.0, self.timings.quiet - self.timings.heartbeat) if is_quiet else 0.0
+        apart = self.timings.quiet * self.timings.quiet_periods
+        self.pause = max(0.0, apart - self.timings.heartbeat) if is_quiet else 0.0
         self._round = self.sequence, now
         super()._SyncObj__sendAppendEntries()
 

@@ -1,15 +1,20 @@
 """Notices that this member's log has stopped advancing, because its disk hangs or is full.
 
 The tick thread then cannot learn that it is behind, or that another member leads. So the event loop watches it.
+The tick thread in turn learns from these checks whether the event loop hangs.
 """
 
 import asyncio
+import time
 from collections.abc import Callable
+
+from swarm.concurrency.timers import aligned
 
 from orchestrator.core.raft.presence import LONGEST
 
 INTERVAL = 1.0  # seconds
 CHECKS = round(LONGEST / INTERVAL)  # they are counted, so a pause of the whole process is no stall
+MAX_LOOP_STALL = 10.0  # seconds; an event loop that is blocked for longer counts as hung
 
 
 class StallWatch:
@@ -21,14 +26,20 @@ class StallWatch:
         self._changed = changed
         self._missed = 0
         self._timer: asyncio.TimerHandle | None = None
+        self._checked_at = time.monotonic()
         self.is_stalled = False
 
     def advanced(self) -> None:
         """Records that the log has advanced. Called by the tick thread."""
         self._missed = 0
 
+    def is_loop_hung(self) -> bool:
+        """Whether the event loop has long missed its check. Called by the tick thread."""
+        return time.monotonic() - self._checked_at > INTERVAL + MAX_LOOP_STALL
+
     def start(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(INTERVAL, self._check)
+        self._checked_at = time.monotonic()
+        self._timer = asyncio.get_running_loop().call_later(aligned(INTERVAL), self._check)
 
     def stop(self) -> None:
         if self._timer is not None:

@@ -17,11 +17,13 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import grpc
+import grpc._common
 from swarm.basics.clock import Clock
 from swarm.basics.errors import HistoryCut, SwarmError, from_rpc
 from swarm.concurrency.retry import Backoff
 from swarm.identity.peers import TlsMaterial
-from swarm.rpc.channels import open_blocking_channel
+from swarm.rpc.channels import open_blocking_channel, open_link_channel
+from swarm.rpc.keepalive import probe_servers
 from swarm.rpc.probe import Probe
 from swarm.v1 import raft_pb2 as pb
 from swarm.v1 import raft_pb2_grpc as rpc
@@ -41,7 +43,7 @@ _SNAPSHOT_TIMEOUT = 600.0
 _LOG_KEY = "swarm-raft-log"  # metadata of each call: the id of the log that it is for
 _PING_PERIOD = 0.09  # seconds between checks that the event loop runs, at least; a little less than a heartbeat
 _LOOP_LATE = 0.1
-_MAX_LOOP_STALL = 10.0  # seconds; an event loop that is blocked for longer counts as hung
+_LONGEST_WAIT = 60.0  # seconds; gRPC notifies a waiting thread anyway
 
 
 class _Link:
@@ -126,6 +128,7 @@ class _Link:
                 if not self.up:
                     self.up = True  # the peer's first frame shows that it takes part
                     self._transport.post_up(self)
+                    probe_servers()
                 for message in reassembly.add(frame):
                     self._transport.post_response(self, message)
             return self.up
@@ -153,7 +156,7 @@ class _Link:
         if self._channel is None or tls != self._tls or chosen or self.address != self.node.address:
             self._close_channel()
             self.address = chosen or self.node.address
-            self._tls, self._channel = tls, open_blocking_channel(self.address, tls, self.node.id)
+            self._tls, self._channel = tls, open_link_channel(self.address, tls, self.node.id)
         return self._channel
 
     def _close_channel(self) -> None:
@@ -201,6 +204,9 @@ class GrpcLinks(Links):
 
     def started(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
+        # A thread that waits for gRPC wakes ten times a second, only so that old Pythons notice signals. No option stops
+        # that, and `grpc.aio` on a second event loop would wake both loops for each message of the process.
+        grpc._common.MAXIMUM_WAIT_TIMEOUT = _LONGEST_WAIT
 
     def stopped(self) -> None:
         """Closes all links. Called on the event loop after the tick thread has ended."""
@@ -231,9 +237,6 @@ class GrpcLinks(Links):
 
     def is_receiving(self) -> bool:
         return self._loop_delay() <= _LOOP_LATE and self.clock.monotonic() >= self._late_until
-
-    def is_loop_hung(self) -> bool:
-        return self._loop_delay() > _MAX_LOOP_STALL
 
     # ---- the core's side, on the tick thread
 

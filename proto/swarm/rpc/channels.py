@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import grpc
 
-from swarm.rpc.keepalive import GAP_TIMEOUT, PATIENT_AGENT
+from swarm.rpc.keepalive import DEAD_PEER_TIMEOUT, GAP_TIMEOUT, PATIENT_AGENT
 
 if TYPE_CHECKING:
     from swarm.audit.accounts import Account
@@ -45,6 +45,9 @@ _OPTIONS: list[tuple[str, int | str]] = [
 # Options for a caller that has no other peer to turn to, so that giving up on a slow host gains nothing.
 SLOW_HANDSHAKE = {"grpc.min_reconnect_backoff_ms": 10_000}
 
+# Options for a lasting stream that receives little. gRPC would answer most messages with a ping, to measure the bandwidth.
+SMALL_RESPONSES = {"grpc.http2.bdp_probe": 0, "grpc.http2.lookahead_bytes": 1 << 20}
+
 # gRPC also gives its keepalive timeout to TCP. Pings are rare, because they wait behind the data on a slow link.
 _PATIENT: dict[str, int | str] = {
     "grpc.keepalive_time_ms": 10_000,
@@ -55,10 +58,16 @@ _PATIENT: dict[str, int | str] = {
 # A manager has thousands of sessions, and each ping costs it time. A cut link shows sooner anyway, when TCP cannot deliver a
 # heartbeat. Pings find a manager that hangs, before the leader gives up the nodes behind it.
 _FOR_SESSIONS = {
-    "grpc.http2.bdp_probe": 0,  # it would answer most messages with a ping
-    "grpc.http2.lookahead_bytes": 1 << 20,
+    **SMALL_RESPONSES,
     "grpc.min_reconnect_backoff_ms": 60_000,  # the agent decides how long it waits for a handshake
     "grpc.enable_retries": 0,
+}
+
+# The kernel probes these connections (`keepalive.probe_servers`), so pings only find a process that hangs.
+_FOR_LINKS: dict[str, int | str] = {
+    "grpc.keepalive_time_ms": 30_000,
+    "grpc.keepalive_timeout_ms": round(1000 * DEAD_PEER_TIMEOUT),
+    **SMALL_RESPONSES,
 }
 
 
@@ -111,9 +120,19 @@ def open_local(socket: Path, account: Account | None = None) -> grpc.aio.Channel
 
 def open_blocking_channel(address: str, tls: TlsMaterial, expected_name: str, *, patient: bool = False) -> grpc.Channel:
     """Like `open_channel`, for programs without an event loop (`swarmctl`)."""
+    return _open_blocking(address, tls, expected_name, _options(patient))
+
+
+def open_link_channel(address: str, tls: TlsMaterial, expected_name: str) -> grpc.Channel:
+    """Like `open_blocking_channel`, for a stream that is mostly idle. Call `keepalive.probe_servers` once it has begun."""
+    return _open_blocking(address, tls, expected_name, dict(_OPTIONS) | _FOR_LINKS)
+
+
+def _open_blocking(address: str, tls: TlsMaterial, expected_name: str, options: dict[str, int | str]) -> grpc.Channel:
     credentials = grpc.ssl_channel_credentials(tls.ca, tls.key, tls.certificate)
-    options = [*_options(patient).items(), ("grpc.ssl_target_name_override", expected_name)]
-    return grpc.secure_channel(address, credentials, options=options)
+    return grpc.secure_channel(
+        address, credentials, [*options.items(), ("grpc.ssl_target_name_override", expected_name)]
+    )
 
 
 def open_blocking_enrolment(address: str, ca_pem: bytes, expected_name: str) -> grpc.Channel:

@@ -2,6 +2,7 @@
 
 TCP's own probes cost a server no CPU time in user space, and the other kernel answers them even if its process gets none.
 gRPC has no option for them. But accepted connections inherit them from the socket that listens.
+A client's connection that is idle for long may use them too, because each of gRPC's pings wakes threads at both ends.
 
 A transfer would lose its work in each short gap of the network. So its caller opens a *patient* connection, and says so in
 its user agent. Both ends of that connection wait for GAP_TIMEOUT.
@@ -27,12 +28,24 @@ def probe_callers(port: int) -> int:
     for each in _tcp_sockets():
         with contextlib.suppress(OSError):
             if each.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and each.getsockname()[1] == port:
-                each.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-                each.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, PROBE_INTERVAL)
-                each.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_INTERVAL)
+                _probe(each)
                 each.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(1000 * DEAD_PEER_TIMEOUT))
                 found += 1
     return found
+
+
+def probe_servers() -> None:
+    """Turns the probes on for this process's connections whose channels have DEAD_PEER_TIMEOUT as their keepalive timeout."""
+    for each in _tcp_sockets():
+        with contextlib.suppress(OSError):
+            if each.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == int(1000 * DEAD_PEER_TIMEOUT):
+                _probe(each)
+
+
+def _probe(connection: socket.socket) -> None:
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, PROBE_INTERVAL)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_INTERVAL)
 
 
 def wait_for_caller(address: str, port: int) -> None:

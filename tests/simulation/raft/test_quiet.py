@@ -2,13 +2,14 @@
 
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.raft.engine import RaftRole
-from tests.simulation.raft import world
+from tests.simulation.raft import hosts, world
 from tests.simulation.raft.hosts import TIMINGS, Host
 from tests.simulation.raft.test_scenarios import settled
 
@@ -52,8 +53,8 @@ def cut_off(made: world.World, lost: Host) -> None:
         made.network.cut(lost.name, name, both=True)
 
 
-def leads(*hosts: Host) -> Callable[[], bool]:
-    return lambda: any(host.core.role is RaftRole.LEADER for host in hosts)
+def leads(*members: Host) -> Callable[[], bool]:
+    return lambda: any(host.core.role is RaftRole.LEADER for host in members)
 
 
 def test_idle_members_exchange_one_heartbeat_in_each_quiet_period(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -120,3 +121,13 @@ def test_leadership_is_handed_over_during_a_pause() -> None:
     made, _, one, _ = in_a_pause()
     made.faults.transfer(one.name)
     assert seconds_until(made, leads(one)) < VOTES
+
+
+def test_a_long_pause_has_fewer_heartbeats_and_delays_no_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hosts, "TIMINGS", replace(TIMINGS, quiet_periods=5))
+    made, leader, one, other = in_a_pause()
+    assert sent_during(made, 22 * TIMINGS.quiet, monkeypatch)["append_entries"] == 2 * 4
+    cut_off(made, leader)
+    for host in (leader, one):
+        host.links.post(host.core.check_leader)
+    assert seconds_until(made, lambda: leads(one, other)() and not leads(leader)()) < ELECTION

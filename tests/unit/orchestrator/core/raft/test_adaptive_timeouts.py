@@ -61,3 +61,8 @@ def test_followers_wait_as_long_as_the_leader_counts_on_also_if_they_lead_next()
     follower.adaptive.adjust((), 1)
     assert follower.adaptive.timings == leader.adaptive.timings
     assert follower.election_after(1, c=0.02) == leader.adaptive.timings.election_min
+
+
+def test_only_fast_managers_pause_for_several_periods() -> None:
+    usual = Timings(quiet_periods=5)
+    assert [usual.slower(factor).quiet_periods for factor in (1, 2)] == [5, 1]

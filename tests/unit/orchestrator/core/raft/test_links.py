@@ -94,6 +94,7 @@ class Receiver:
 def peers(monkeypatch: pytest.MonkeyPatch) -> Peers:
     made = Peers()
     monkeypatch.setattr(transport, "open_blocking_channel", made.open_channel)
+    monkeypatch.setattr(transport, "open_link_channel", made.open_channel)
     monkeypatch.setattr(raft_pb2_grpc, "RaftStub", made.stub)
     return made
 

@@ -1,11 +1,16 @@
 """What the tick thread passes to the event loop, and what the event loop looks up of it."""
 
+import threading
 from types import SimpleNamespace
 from typing import Any
+
+import pytest
 
 from orchestrator.core.raft.configurations import Configurations
 from orchestrator.core.raft.engine import MemberNode
 from orchestrator.core.raft.mailbox import Mailbox
+from tests.support.waiting import until
+from tests.unit.orchestrator.core.raft.conftest import Lab
 
 
 async def test_a_response_arrives_after_a_callback_that_failed() -> None:
@@ -35,3 +40,17 @@ def test_members_may_come_and_go_while_a_caller_asks_which_are_reachable() -> No
         clock=lambda: 1.0, timings=SimpleNamespace(quorum=0.8), own_id="a", last_response=answers
     )
     assert Configurations.reachable(core) == {"a", "b", "c"}
+
+
+async def test_the_thread_of_a_link_does_not_poll_for_responses(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This depends on a private constant of gRPC, which a new version may rename."""
+    real, timeouts = threading.Condition.wait, []
+
+    def wait(condition: threading.Condition, timeout: float | None = None) -> bool:
+        if threading.current_thread().name.startswith("raft-link"):
+            timeouts.append(timeout or 0.0)
+        return real(condition, timeout)
+
+    monkeypatch.setattr(threading.Condition, "wait", wait)
+    await lab.grow(2)
+    await until(lambda: any(timeout > 10 for timeout in timeouts))
