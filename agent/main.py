@@ -10,6 +10,7 @@ from contextlib import nullcontext
 
 from swarm.host import footprint, logs, oom
 from swarm.host.python import start_again
+from swarm.text.escaping import one_line
 
 from agent.node.options import Options, parse
 
@@ -61,7 +62,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         if restarts:
             start_again()
     except SwarmError as error:
-        print(f"swarmd: {logs.one_line(str(error))}", file=sys.stderr)  # noqa: T201 – also if the log is a file
+        print(f"swarmd: {one_line(str(error))}", file=sys.stderr)  # noqa: T201 – also if the log is a file
         raise SystemExit(error.exit_code) from error
 
 

@@ -7,10 +7,10 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-from swarm.host.logs import one_line
 from swarm.host.tls import client_context
 from swarm.specs.containers.log_drivers import FACILITIES, SYSLOG_SCHEMES, server_address
 from swarm.specs.syntax.quantities import truth
+from swarm.text.escaping import one_line
 
 from agent.logs.connections import Datagrams, Stream
 from agent.logs.origin import LogOrigin

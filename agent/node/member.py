@@ -18,7 +18,6 @@ from swarm.basics.names import AGENT_PORT, DISK_FULL, ENROLMENT_PORT
 from swarm.concurrency.cancellation import run_shielded
 from swarm.concurrency.retry import keep_trying
 from swarm.concurrency.supervision import Loop
-from swarm.host.logs import one_line
 from swarm.identity.peers import TlsFiles
 from swarm.network.addresses import join_address, split_address, with_default_port
 from swarm.network.mesh import agent_host
@@ -32,6 +31,7 @@ from swarm.specs.https.console import ConsoleSettings
 from swarm.specs.https.proxies import PROXY_PORTS
 from swarm.specs.networking.ports import conflict_messages
 from swarm.text.advice import swarmctl
+from swarm.text.escaping import one_line
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server

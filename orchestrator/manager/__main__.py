@@ -20,6 +20,7 @@ from swarm.basics.errors import InternalError, ResourceExhausted, SwarmError, is
 from swarm.basics.ids import id_source
 from swarm.host import footprint, logs
 from swarm.rpc import loop
+from swarm.text.escaping import one_line
 
 from orchestrator.manager.options import InitOptions, OfflineOptions, RunOptions, parse
 
@@ -40,7 +41,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         else:
             _run(options)
     except SwarmError as error:
-        sys.stderr.write(f"error: {logs.one_line(str(error))}\n")
+        sys.stderr.write(f"error: {one_line(str(error))}\n")
         return exit_code(error)
     except OSError as error:  # the disk may be full, damaged or not writable
         if isinstance(options, RunOptions):

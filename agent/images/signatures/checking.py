@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from google.protobuf.json_format import MessageToDict, ParseDict
 from swarm.basics.names import some_of
-from swarm.host.logs import one_line
 from swarm.host.operations import Values, main
 from swarm.specs.images.trust import show_key, signer_of_identity, signer_of_key
+from swarm.text.escaping import one_line
 from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
 
 from agent.images.signatures.finding import Signature

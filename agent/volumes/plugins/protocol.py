@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from swarm.basics.errors import FailedPrecondition
-from swarm.host.logs import one_line
 from swarm.host.tls import client_context
+from swarm.text.escaping import one_line
 
 from agent.host.mounting import is_private_to
 from agent.runtime.masks import Masks

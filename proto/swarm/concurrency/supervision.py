@@ -18,7 +18,7 @@ from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.retry import Backoff
 from swarm.concurrency.task_groups import first_failure
-from swarm.host.logs import one_line
+from swarm.text.escaping import one_line
 from swarm.v1.types_pb2 import HostProblem
 
 log = logging.getLogger(__name__)

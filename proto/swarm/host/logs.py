@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from swarm.text.escaping import visible
+from swarm.text.escaping import one_line
 
 FORMAT = "%(asctime)s %(levelname)-7s %(name)s: %(message)s"
 INDENT = "    "
@@ -23,11 +23,6 @@ UNIT = "SWARM_SYSTEMD_UNIT"  # the variable in which `swarmd` names its unit, fo
 WRITE_TIMEOUT = 0.5  # seconds that a daemon waits for its log file
 MAX_WAITING = 1000  # entries; later ones are dropped
 _PRIORITIES = ((logging.CRITICAL, b"2"), (logging.ERROR, b"3"), (logging.WARNING, b"4"), (logging.INFO, b"6"))
-
-
-def one_line(text: str) -> str:
-    """The text with escapes such as \\n or \\x1b in place of line breaks and other control characters."""
-    return visible(text).replace("\n", "\\n")
 
 
 class OneLineFormatter(logging.Formatter):

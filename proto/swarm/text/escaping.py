@@ -66,3 +66,8 @@ def is_word(text: str) -> bool:
 def quoted(text: str) -> str:
     """A user's text for a message: short, and without control characters."""
     return repr(text if len(text) <= MAX_QUOTED else text[:MAX_QUOTED] + "…")
+
+
+def one_line(text: str) -> str:
+    """The text with escapes such as \\n or \\x1b in place of line breaks and other control characters."""
+    return visible(text).replace("\n", "\\n")
