@@ -6,7 +6,7 @@ two busy cores (docs/internals/raft.md). `adaptive_timeouts` multiplies them if 
 
 import random
 from collections.abc import Callable
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 
 from swarm.basics.clock import Clock, SystemClock
@@ -46,7 +46,7 @@ class Timings:
     def slower(self, factor: float) -> Timings:
         """All timings but `quiet`, multiplied by `factor`. Slow managers pause briefly, so that they measure often."""
         scaled = {each.name: getattr(self, each.name) * factor for each in fields(self)}
-        return Timings(**scaled | {"quiet": self.quiet, "quiet_periods": self.quiet_periods if factor == 1 else 1})
+        return replace(Timings(**scaled), quiet=self.quiet, quiet_periods=self.quiet_periods if factor == 1 else 1)
 
 
 @dataclass(frozen=True)
