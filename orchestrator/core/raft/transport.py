@@ -128,7 +128,8 @@ class _Link:
                 if not self.up:
                     self.up = True  # the peer's first frame shows that it takes part
                     self._transport.post_up(self)
-                    probe_servers()
+                    # It searches all sockets, and a manager may have thousands. Responses must not wait for that.
+                    threading.Thread(target=probe_servers, name="raft-probes", daemon=True).start()
                 for message in reassembly.add(frame):
                     self._transport.post_response(self, message)
             return self.up
