@@ -41,9 +41,8 @@ MAX_SPREAD = 1.5  # seconds by which the last heartbeats of nodes differ if they
 TICK = 0.25  # seconds between two checks, unless all nodes are on time
 LEADER_BEAT = 1.0  # seconds between two heartbeats of the leader to a follower's relay
 BEAT_MARGIN = 0.1  # seconds by which such a heartbeat may be late, before Raft checks the leader
-FOLLOWER_BEAT = (
-    LEADER_BEAT + BEAT_MARGIN
-)  # seconds after which a follower sends a heartbeat, even if it has heard no node
+# Seconds after which a follower sends a heartbeat, even if it has heard no node. Its nodes' heartbeats usually come first.
+FOLLOWER_BEAT = LEADER_BEAT + BEAT_MARGIN
 # Seconds in which an agent notices a silent manager (its next heartbeat is not delivered) and opens a session with another one.
 RECONNECT_GRACE = 5.0
 # If `expire` is called later than this many ticks, this process was not running and may have missed heartbeats.
