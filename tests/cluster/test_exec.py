@@ -7,8 +7,14 @@ from pathlib import Path
 
 from swarm.rpc.keepalive import DEAD_PEER_TIMEOUT, PROBE_INTERVAL
 
+from orchestrator.lab import hosts
+from tests.support.inventory import FORK_SERVER, program_of
 from tests.support.lab import SWARMCTL, TestLab
 from tests.support.waiting import eventually
+
+
+def fork_servers(lab: TestLab, host: str) -> list[int]:
+    return [pid for pid in hosts.processes(lab.host(host)).all if program_of(pid) == FORK_SERVER]
 
 
 def test_a_remote_administrator_is_inside_a_task_while_its_agent_restarts(lab: TestLab, tmp_path: Path) -> None:
@@ -33,7 +39,10 @@ def test_a_remote_administrator_is_inside_a_task_while_its_agent_restarts(lab: T
         shell.stdin.write(b"one\n")
         shell.stdin.flush()
         assert shell.stdout.readline() == b"got one\n"
+        hosts.kill(fork_servers(lab, "w1"))
+        assert remote("exec", "web", "echo", "beside it").stdout == b"beside it\n"
         lab.kill_daemon("w1")
+        eventually(lambda: not fork_servers(lab, "w1"))
         shell.stdin.write(b"two\n")
         shell.stdin.close()
         lab.start_daemon("w1")

@@ -60,7 +60,7 @@ def take(lab: str) -> Inventory:
     volumes: list[str] = []
     for host in _hosts(lab):
         found = processes(LabHost(lab, host, "", ""))
-        running += [f"{host} {name}" for name in map(_program, found.all) if name not in EXIT_WHEN_IDLE]
+        running += [f"{host} {name}" for name in map(program_of, found.all) if name not in EXIT_WHEN_IDLE]
         volumes += [f"{host} {path.name}" for path in (STATE_ROOT / lab / host / "volumes").glob("[!.]*")]
     running += ["forwarder"] if process_with_argument(RUN_ROOT / lab / "forwarder.cfg") else []
     rules = [rule for rule in rules if not rule.endswith(LOCAL_TABLE)]
@@ -94,7 +94,7 @@ def _lines(command: list[str]) -> list[str]:
     return [line for line in done.stdout.splitlines() if line.strip()]
 
 
-def _program(pid: int) -> str:
+def program_of(pid: int) -> str:
     """A name that stays the same after a restart: the module of a Python daemon, else the binary."""
     try:
         words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
