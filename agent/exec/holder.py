@@ -338,7 +338,7 @@ def _pipes(with_input: bool) -> tuple[tuple[int | None, dict[int, bytes]], tuple
     return (our_input, outputs), (their_input, their_output, their_errors)
 
 
-def _spawn(command: list[str], descriptors: tuple[int, int, int], *, terminal: bool = False) -> int:
+def _spawn(command: Sequence[str], descriptors: tuple[int, int, int], *, terminal: bool = False) -> int:
     """Starts a program in a new session and closes our copies of its descriptors. Raises CannotStart."""
     stdin, stdout, stderr = descriptors
     try:

@@ -1,16 +1,19 @@
-"""The configuration that the agent passes to a `holder`."""
+"""The configuration that the agent passes to a `holder`.
 
-import json
+It uses neither `dataclasses` nor `json`, because their imports would delay the first `exec` after an idle time by a tenth.
+"""
+
+import marshal
+from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
 from pathlib import Path
+from types import SimpleNamespace
 
 LISTENER = 3  # file descriptor of the socket
 MONITOR = 4  # that of the connection with a container's monitor
 
 
-@dataclass
-class Orders:
+class Orders(SimpleNamespace):
     """What to start. The paths of all files of this holder begin with `place`. The holder removes them when it exits."""
 
     place: str
@@ -18,18 +21,19 @@ class Orders:
     stdin: bool
     rows: int
     columns: int
-    command: list[str] = field(default_factory=list)
+    command: Sequence[str] = ()
     in_container: bool = False  # `command` is the OCI runtime, which starts the real command in a container
     control: str = ""  # see `Attached`, which there is instead of a command if this is set
     first_process: int = 0
     owns_container: bool = False  # see `Owned`
 
     def packed(self) -> bytes:
-        return json.dumps(asdict(self)).encode()
+        return marshal.dumps(vars(self))
 
     @classmethod
     def unpacked(cls, data: bytes) -> Orders:
-        return cls(**json.loads(data))
+        """Reads what `packed` has returned in the agent. Never give it other data."""
+        return cls(**marshal.loads(data))
 
     @property
     def socket(self) -> str:

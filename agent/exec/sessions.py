@@ -79,7 +79,7 @@ class ExecSessions:
     def _orders(self, session_id: str, stdin: bool, terminal: Terminal | None) -> Orders:
         size = terminal or Terminal(24, 80)
         return Orders(
-            str(self._path(session_id)),
+            place=str(self._path(session_id)),
             terminal=terminal is not None,
             stdin=stdin,
             rows=size.rows,

@@ -1,15 +1,18 @@
 """Commands held by a process of their own, spoken to as `swarmctl` does. The programs run on this host, without a container."""
 
 import asyncio
+import errno
 import signal
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
-from swarm.basics.errors import InvalidArgument
+from swarm.basics.errors import InvalidArgument, ResourceExhausted
+from swarm.host.forks.client import FORKS
 from swarm.rpc import conversation as talk
 from swarm.rpc.conversation import Conversation, Frame
 
-from agent.exec.sessions import ExecSessions
+from agent.exec.sessions import DIRECTORY, ExecSessions
 from agent.runtime.interface import Program, Terminal
 
 ID = "0123456789abcdef"
@@ -154,3 +157,11 @@ async def test_a_program_that_is_not_there_says_so(tmp_path: Path) -> None:
 async def test_ids_of_sessions_lead_nowhere_else(tmp_path: Path) -> None:
     with pytest.raises(InvalidArgument):
         await ExecSessions(tmp_path, lambda _: None).connect("../../etc/passwd")
+
+
+async def test_a_session_that_cannot_start_leaves_no_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(FORKS, "start", AsyncMock(side_effect=OSError(errno.EAGAIN, "no process")))
+    sessions, program = ExecSessions(tmp_path, lambda _: None), Program(("crun",), {"env": ["SECRET=1"]}, "c")
+    with pytest.raises(ResourceExhausted, match="no process"):
+        await sessions.begin(ID, program, stdin=False, terminal=None)
+    assert not list((tmp_path / DIRECTORY).iterdir())
