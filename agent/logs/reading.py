@@ -113,6 +113,20 @@ def _time_of(record: bytes) -> int | None:
         return None
 
 
+def _without_early_lines(records: list[bytes], since_ns: int) -> list[bytes]:
+    """Leaves out most records if all are before `since_ns`, which is much quicker than to parse them.
+
+    A later line may have begun among them. So it keeps the last whole line, what follows it, and the other stream."""
+    end = next((index for index in reversed(range(len(records))) if _is_last_piece(records[index])), 0)
+    if not end or _time_of(records[end]) is None:
+        return records
+    latest = records[-1], max(records)  # they differ if the clock was set back
+    if not all((at := _time_of(record)) is not None and at < since_ns for record in latest):
+        return records
+    other = b" stderr " if records[end].split(b" ")[1] == b"stdout" else b" stdout "
+    return [record for record in records[:end] if other in record] + records[end:]
+
+
 def _lines_until(records: list[bytes], until_ns: int | None) -> int:
     """Counts the lines that end in these records, up to `until_ns`. The records are sorted by time."""
     if until_ns is None:
@@ -355,23 +369,14 @@ class LogFile:
     def _lines_in(self, data: bytes) -> list[LogLine]:
         *complete, last = (self._rest + data).split(b"\n")
         self._rest = last if len(last) < 4 * PIECE_BYTES else b""  # the monitor never writes records this long
-        if self._may_skip(complete):
-            complete = []
+        if self._skip_before_ns:
+            complete = _without_early_lines(complete, self._skip_before_ns)
         lines = [line for record in complete if (line := self._joiner.feed(record)) is not None]
         if self._skip_before_ns and (lines := list(dropwhile(lambda line: line.at_ns < self._skip_before_ns, lines))):
             self._skip_before_ns = 0
         if self._joiner.idle:
             self._advance()
         return lines
-
-    def _may_skip(self, records: list[bytes]) -> bool:
-        """Whether these records are whole lines that are all too early. To find that out is much quicker than to parse them."""
-        if not (self._skip_before_ns and records and self._joiner.idle):
-            return False
-        if b"stdout P" in (text := b"".join(records)) or b"stderr P" in text:
-            return False
-        latest = records[-1], max(records)  # they differ if the clock was set back
-        return all((at := _time_of(record)) is not None and at < self._skip_before_ns for record in latest)
 
     def resume(self, position: Position, saved_ns: int) -> None:
         """Continues at a `position` behind a line of the time `saved_ns`. If rotation has replaced its file, at that time."""

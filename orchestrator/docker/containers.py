@@ -118,7 +118,7 @@ def _image_config(each: containers.LocalContainer) -> Json:
 
 def listed(each: containers.LocalContainer, now: float, *, sizes: bool = False) -> Json:
     """The container as Docker's API lists it."""
-    document = sent_document(each.spec)
+    document = sent_document(each.spec) if each.mounts or each.spec.endpoints else Loose()  # it only adds to those
     return {
         "Id": docker_id(each),
         "Names": [f"/{each.name}"],

@@ -6,6 +6,8 @@ objects from anywhere, and shows the tasks of all nodes as containers.
 
 This package handles HTTP and makes the gRPC calls; `orchestrator.docker` translates the documents. It imports only that,
 `orchestrator.client` and `swarm`. Its only state is the commands of `docker exec` and the sessions of builds.
+A call costs more than the rest of a simple request, so such a request makes one. The node's role and its default registry
+need none (`swarm.host.summary`).
 `node/` has the endpoints of one node, `swarm/` those of the swarm's objects, and `buildkit/` BuildKit's protocol.
 
 **To add an endpoint**, write a handler in the module of its objects:

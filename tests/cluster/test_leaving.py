@@ -53,6 +53,7 @@ def test_a_worker_that_leaves_under_load_leaves_nothing_behind(lab: TestLab) -> 
             "images",
             "images-configuration",
             "swarmd.sock",
+            "node.summary",
             "docker.sock",
             "docker-socket.pid",
             "e",

@@ -1,5 +1,6 @@
 """The networks of a node: its own, and those of the swarm if a manager runs here."""
 
+import asyncio
 import time
 from contextlib import suppress
 from dataclasses import replace
@@ -39,13 +40,18 @@ _PRUNED = ("label", "label!", "until")
 async def list_networks(call: Call) -> list[Json]:
     filters = call.filters(FILTERS)
     check_words(filters, "type", ("builtin", "custom"))
-    found = (await call.node.containers.ListNetworks(containers.ListLocalNetworksRequest())).networks
-    own = [shown_network(each) for each in found if is_wanted(each, filters)]
-    if "swarm" not in filters.get("scope", ["swarm"]) or "dangling" in filters:
-        return own
-    swarm: list[Json] = []
-    with suppress(Unavailable):  # no manager runs here
-        swarm = await networks.networks(call)
+
+    async def of_swarm() -> list[Json]:
+        found: list[Json] = []
+        if "swarm" in filters.get("scope", ["swarm"]) and "dangling" not in filters:
+            with suppress(Unavailable):  # no manager runs here
+                found = await networks.networks(call)
+        return found
+
+    local, swarm = await asyncio.gather(
+        call.node.containers.ListNetworks(containers.ListLocalNetworksRequest()), of_swarm()
+    )
+    own = [shown_network(each) for each in local.networks if is_wanted(each, filters)]
     known = {each["Id"] for each in swarm}  # the node shows those that it uses, too
     return [
         *(each for each in own if each["Id"] not in known),

@@ -241,8 +241,8 @@ async def test_without_inotify_a_follower_polls(tmp_path: Path, monkeypatch: pyt
 
 
 async def test_lines_before_since_are_not_parsed(tmp_path: Path) -> None:
-    (path := tmp_path / "log").write_text(record(1, "early") * 10_000)
-    with at_most_lines(5000):
+    (path := tmp_path / "log").write_text((record(1, "ear", tag="P") + record(1, "ly")) * 5000)
+    with at_most_lines(30_000):
         assert await collect(path, since_ns=BASE + 2 * SECOND) == []
 
 
