@@ -7,6 +7,7 @@ Like Linux, this kernel refuses a change of something that does not exist. A nam
 import asyncio
 import contextlib
 import errno
+import math
 import random
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -27,6 +28,7 @@ from agent.network.mesh import devices as mesh_devices
 from agent.network.mesh import direct, keys, namespace, path_mtu
 from agent.network.mesh.wireguard import Device
 from agent.network.overlay_plan import HostState
+from tests.support.waiting import until
 
 HOST = Path("/")  # stands for the host's own namespace
 
@@ -300,6 +302,9 @@ class Mesh:
 
     def fakes(self) -> dict:
         link = SimpleNamespace(kind="wireguard", up=True)
+        sizes = SimpleNamespace(
+            begin=nothing, smallest=lambda: 1500, until_other_than=lambda _: asyncio.Event().wait(), close=nothing
+        )
         return {
             namespace: {
                 "provide": self.provide,
@@ -307,11 +312,12 @@ class Mesh:
                 "route": self.route,
                 "links": lambda *_: dict.fromkeys(self.devices, link),
                 "link_works": lambda _: self.linked,
+                "LinkChanges": lambda *_: LinkChanges(self),
             },
             mesh_devices: {"KernelWireGuard": lambda: self, "_port_becomes": lambda *_, **__: True},
             iproute: {"start_link": lambda *_: self._kernel.may_fail()},
             keys: {"write_atomically": Path.write_bytes},
-            path_mtu: {"PathMtu": lambda: SimpleNamespace(begin=nothing, smallest=lambda: 1500, close=nothing)},
+            path_mtu: {"PathMtu": lambda: sizes},
             direct: {"open_pings": object, "ping": nothing, "answering": lambda *_: contextlib.nullcontext()},
         }
 
@@ -346,6 +352,24 @@ class Mesh:
         device = self.devices[name]
         last = 0 if device.port == self.blocked_port else asyncio.get_running_loop().time()
         return replace(device, handshakes=dict.fromkeys(device.peers, last))
+
+
+class LinkChanges:
+    """Stands for the kernel's notifications of the mesh's interfaces."""
+
+    def __init__(self, mesh: Mesh) -> None:
+        self._links = lambda: (set(mesh.devices), mesh.linked)
+        self._known = None
+        self.close = nothing
+
+    def are_possible(self) -> bool:
+        return self._known != self._links()
+
+    async def wait(self) -> None:
+        await until(self.are_possible, timeout=math.inf, period=0.5)
+
+    def renew(self) -> None:
+        self._known = self._links()
 
 
 class Resolver:
