@@ -88,6 +88,7 @@ class Container:
         self.state = State.IDLE
         self.view = LocalContainer(id=container_id)
         self.runs = 0  # exits that this process has published
+        self.needs_clean_up = False  # a run has begun since the last clean-up, or an earlier process had the container
         self.was_entered = False  # by a user, as with `exec` or `cp`
         self.log_path = backends.directories.log(container_id, owner)
         self.output_complete = asyncio.Event()  # set between runs; each run has its own
@@ -205,6 +206,7 @@ class Container:
     def adopt(self, view: LocalContainer, found: ContainerState | None) -> None:
         """Takes over what an earlier agent process left. `found` is what the runtime has of it. Emits no events."""
         self.view, self.state = view, states.adopted(found)
+        self.needs_clean_up = True
         if found is not None:
             self.output_complete = asyncio.Event()
         self._ship_log()
@@ -212,6 +214,7 @@ class Container:
     async def create(self, launch: Launch) -> None:
         """Runs the start sequence. Call `clean_up` after a failure. Raises SwarmError."""
         self._on(Event.CREATE)
+        self.needs_clean_up = True
         if self.output_complete.is_set():
             self.output_complete = asyncio.Event()
         await launch.run()
@@ -290,6 +293,7 @@ class Container:
         self._backends.volumes.stop_writing(self.id)
         await self._backends.volumes.plugins.let_go(self.id)
         self._on(Event.CLEANED_UP)
+        self.needs_clean_up = False
         self.output_complete.set()
 
     async def reset(self) -> None:

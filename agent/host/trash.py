@@ -20,7 +20,7 @@ from agent.host import trees
 
 log = logging.getLogger(__name__)
 
-DELAY = 1.0  # seconds until the deletion, which would slow down the next removals of the same command
+DELAY = 2.0  # seconds until the deletion, which would slow down the next removals of the same command
 TIMEOUT = 600.0  # seconds that a caller waits for the deletion
 
 

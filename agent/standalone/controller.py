@@ -418,7 +418,8 @@ class StandaloneController:
         await cancel_and_wait(*(job for job in jobs if job is not None))
         self.save(state=REMOVING)
         await self.sync()
-        await self.container.clean_up()
+        if self.container.needs_clean_up:
+            await self.container.clean_up()
         await self.container.release()
         if volumes:
             for mount in self.record.spec.task.container.mounts:

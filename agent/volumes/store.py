@@ -262,7 +262,7 @@ class VolumeStore(VolumeInventory):
 
     def anonymous_of(self, container_id: str) -> list[str]:
         """The names of the volumes that are removed with the container. Reads files."""
-        names = (path.name for path in self._directory.glob("anonymous.*"))  # a pattern with the id would be compiled
+        names = self._names()
         return [
             each for each in names if each.startswith(f"anonymous.{container_id}.") and f".{SHARED_PREFIX}" not in each
         ]

@@ -63,6 +63,10 @@ class Write:
     def on_host(self, *words: str) -> str:
         return self.lab.swarmctl(*words, node="w1")
 
+    def docker(self, *words: str) -> str:
+        command = [DOCKER, f"--host=unix://{self.lab.host('w1').docker_socket}", *words]
+        return subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=90, check=True).stdout
+
     def build(self, node: str) -> None:
         self.lab.swarmctl("image", "build", "-t", self.name, str(self.files), node=node)
 
@@ -205,10 +209,7 @@ def container(write: Write) -> Check:
     """Its volume is filled from the image. The rename replaces its record, and so does its exit."""
     fetch(write)
 
-    def docker(*words: str) -> str:
-        command = [DOCKER, f"--host=unix://{write.lab.host('w1').docker_socket}", *words]
-        return subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=90, check=True).stdout
-
+    docker = write.docker
     docker("create", "--name=first", "--network=none", f"-v{write.name}:/data", write.name, "cat", "/data/rows")
     docker("rename", "first", write.name)
 
@@ -219,6 +220,24 @@ def container(write: Write) -> Check:
         durable.sync(write.state / "journal")  # stores all names, but no other content
         cut_power(write.lab, "w1")
         assert docker("start", "--attach", write.name) == write.rows
+
+    return check
+
+
+def removal(write: Write) -> Check:
+    """The power fails while the files are in the trash. The container goes last, so no other removal syncs for it."""
+    load(write)
+    write.docker("create", f"--name={write.name}", "--network=none", "box", "cat")
+    write.docker("run", "--rm", "--network=none", f"-v{write.name}:/data", write.name, "cat", "/data/rows")
+    subprocess.run(["sync", "--file-system", write.state], check=True)
+    for kind in ("image", "volume", "container"):
+        write.docker(kind, "rm", write.name)
+
+    def check() -> None:
+        for listing in (("image", "ls"), ("volume", "ls"), ("ps", "--all")):
+            eventually(lambda listing=listing: write.name not in write.docker(*listing))
+        eventually(lambda: not [file for file in write.state.rglob("rows") if file.read_text() == write.rows])
+        assert len(list(write.state.glob("engine/rootfs/*"))) == len(write.docker("ps", "--all", "--quiet").split())
 
     return check
 
@@ -234,7 +253,8 @@ def test_a_write_that_was_not_synced_is_lost(disk_lab: TestLab) -> None:
 
 # The build comes last, because the build cache syncs the whole disk a few seconds later.
 @pytest.mark.parametrize(
-    "kind", [join, rotation, pull, fetch, load, container, restore, move, volume_promotion, node_promotion, build]
+    "kind",
+    [join, rotation, pull, fetch, load, container, removal, restore, move, volume_promotion, node_promotion, build],
 )
 def test_an_acknowledged_write_survives(disk_lab: TestLab, tmp_path: Path, kind: Callable[[Write], Check]) -> None:
     check = kind(Write(disk_lab, kind.__name__, tmp_path))
