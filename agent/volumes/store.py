@@ -38,7 +38,7 @@ from swarm.specs.storage.volumes import (
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
-from agent.host.disk import chown_tree, discard_tree, exchange, scratch
+from agent.host.disk import chown_tree, discard_tree, exchange, remove_tree, scratch
 from agent.host.layout import Directories
 from agent.host.mounting import unmount
 from agent.volumes.accepted import AcceptedOptions
@@ -310,8 +310,8 @@ class VolumeStore(VolumeInventory):
         return has_files or has_notes or bool(self.users(name))
 
     async def remove(self, name: str, *, keep_copy: bool = False, force: bool = False, counts: bool = False) -> int:
-        """Removes a volume that no task uses, and by default this node's copy of it. With `counts`, it returns their bytes.
-        `force`: see `PluginVolumes.remove`. Raises NotFound, InUse, FailedPrecondition."""
+        """Removes a volume that no task uses, and by default this node's copy of it. With `counts`, it returns their bytes,
+        and those are free by then. `force`: see `PluginVolumes.remove`. Raises NotFound, InUse, FailedPrecondition."""
         async with self.unused(name) as path:
             driver = self.plugin_of(name) or "local"
             await self._remove_from_plugin(name, force=force)
@@ -320,7 +320,8 @@ class VolumeStore(VolumeInventory):
             if not exists(path):
                 self.history.forget(name)
             size = 0 if keep_copy else await self.copies.remove(name)
-            self.swarm.changed()
+            if had_copy or was_expected or not exists(path):
+                self.swarm.changed()
             if not exists(path):
                 if had_copy or was_expected:
                     return size
@@ -328,7 +329,7 @@ class VolumeStore(VolumeInventory):
             await self._unmount(name)
             if counts:
                 size += await self.size(name) or 0
-            async with scratch(self._directory / SCRATCH, discard_tree) as directory:
+            async with scratch(self._directory / SCRATCH, remove_tree if counts else discard_tree) as directory:
                 path.rename(directory / "removed")
                 self._spec_file(name).unlink(missing_ok=True)
                 self.history.forget(name)
