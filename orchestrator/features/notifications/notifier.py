@@ -11,6 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
+from typing import Any
 
 from swarm.basics.clock import Clock, timestamp
 from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable
@@ -25,7 +26,8 @@ from orchestrator.core.consensus import Consensus, ConsensusStatus
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.lookup import find
 from orchestrator.core.queries.standby import is_on_standby
-from orchestrator.core.store import Snapshot, Store, Transactions, Update, copy_of, kinds
+from orchestrator.core.store import Kind, Snapshot, Store, Transactions, Update, copy_of, kinds
+from orchestrator.core.store.rounds import Rounds
 from orchestrator.core.store.threads import in_thread
 from orchestrator.features.findings.finding import Key, key_of
 from orchestrator.features.findings.observer import Observer
@@ -113,9 +115,10 @@ class Notifier:
     async def run(self) -> None:
         """Reports problems until cancelled."""
         receivers: dict[str, _Receiver] = {}
+        rounds = self._rounds(kinds.CLUSTER, kinds.TEAM)
         while True:
             self.observer.undelivered = {each.team: each.failure for each in receivers.values() if each.failure}
-            await self.pause(CHECK_INTERVAL)
+            await rounds.wait()
             owners = _with_webhooks(self.store.snapshot())
             receivers = {team: self._receiver(team, owner, receivers.get(team)) for team, owner in owners.items()}
             if due := [each for each in receivers.values() if each.due_at <= self.clock.monotonic()]:
@@ -123,6 +126,10 @@ class Notifier:
                 async with asyncio.TaskGroup() as group:
                     for receiver in due:
                         group.create_task(self._notify(receiver, findings))
+
+    def _rounds(self, *owners: Kind[Any]) -> Rounds:
+        """Checks that rest while none of these owners has a webhook."""
+        return Rounds(self.store, owners, lambda owner: owner.notifications.url, CHECK_INTERVAL, self.pause)
 
     def _receiver(self, team: str, owner: Owner, before: _Receiver | None) -> _Receiver:
         stored = owner.notifications
@@ -181,8 +188,9 @@ class Notifier:
     async def watch_leader(self, node_id: str) -> None:
         """Reports that the swarm has no leader, if this manager is the first of those that reach each other."""
         since, reported = self.clock.monotonic(), False
+        rounds = self._rounds(kinds.CLUSTER)
         while True:
-            await self.pause(CHECK_INTERVAL)
+            await rounds.wait()
             cluster, status, now = self.store.snapshot().cluster, self.consensus.status(), self.clock.monotonic()
             if status.leader_id:
                 since = now

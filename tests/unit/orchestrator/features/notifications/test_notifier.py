@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import GetStatusRequest, NotifyRequest
@@ -18,6 +19,7 @@ from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.store.hidden import without_hidden
 from orchestrator.features.notifications.notifier import LEADERLESS_DELAY, Notifier
 from orchestrator.features.notifications.settling import DEBOUNCE_DELAY
+from tests.support.waiting import idle
 from tests.unit.orchestrator.api.support import CONTEXT, Api
 from tests.unit.orchestrator.features.findings.test_findings import service
 
@@ -131,7 +133,10 @@ async def test_a_receiver_that_takes_no_test_is_not_kept(api: Api) -> None:
     with pytest.raises(FailedPrecondition, match="swarm notify URL"):
         await api.overview.Notify(NotifyRequest(), CONTEXT)
     await set_state(api, types.NODE_STATE_DOWN)
-    assert await run_for(api, 200) == []
+    before, running = len(api.sent), asyncio.create_task(api.notifier.run())
+    await idle()  # without a receiver, the notifier rests
+    assert not running.done() and len(api.sent) == before
+    await cancel_and_wait(running)
 
 
 async def test_no_answer_shows_the_url_and_changes_of_the_swarm_keep_it(api: Api) -> None:
