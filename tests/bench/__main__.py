@@ -294,7 +294,7 @@ def compare(options: argparse.Namespace) -> None:
     for name, (daemons, monitors) in memory.items():
         shown = ", ".join(f"{host} {kib / 1024:.0f}" for host, kib in daemons.items())
         each = f"{statistics.mean(monitors) / 1024:.1f}" if monitors else "–"
-        print(f"resident MiB of {name}: {shown}; each container's monitor {each}")
+        print(f"MiB of distinct pages of {name}: {shown}; resident MiB of each container's monitor {each}")
     if options.vs_nomad:
         print(nomad.DIFFERENCES)
     for line in misses:

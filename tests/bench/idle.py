@@ -6,7 +6,9 @@ Each host has a disk of its own, so the kernel's count of written bytes includes
 
 import asyncio
 import contextlib
+import mmap
 import os
+import re
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -18,13 +20,15 @@ from orchestrator.lab.layout import LabOptions
 from tests.bench.ours import daemons_of
 from tests.bench.reporting import report, say
 from tests.bench.scenarios import Figures
-from tests.bench.subject import resident
 from tests.support.lab import TestLab, isolate, lab_name
 
 PERIOD = 20.0  # seconds
 WRITING_PERIOD = 300.0  # seconds; the disk probe writes once in this time
 SETTLING = 70.0  # seconds until the last changes are on the disks; Linux delays them
 _SECTORS_WRITTEN, _SECTOR = 6, 512  # a column of a block device's `stat`, and its unit
+# A mapping in /proc/PID/smaps: its first and last address, and its resident KiB.
+_MAPPING = re.compile(r"^([0-9a-f]+)-([0-9a-f]+) .*?^Rss: +(\d+)", re.MULTILINE | re.DOTALL)
+_ENTRY_BYTES, _PRESENT, _FRAME = 8, 1 << 63, (1 << 55) - 1  # an entry of /proc/PID/pagemap
 
 
 def measure(daemons: Mapping[str, Sequence[int]]) -> Figures:
@@ -59,8 +63,21 @@ def _bytes_written(directory: Path) -> int:
 
 
 def memory(daemons: Mapping[str, Sequence[int]]) -> dict[str, int]:
-    """Resident KiB of each host."""
-    return {host: sum(map(resident, pids)) for host, pids in daemons.items()}
+    """KiB of each host's distinct pages. A page that several of its daemons share counts once."""
+    return {
+        host: len({frame for pid in pids for frame in _page_frames(pid)}) * mmap.PAGESIZE // 1024
+        for host, pids in daemons.items()
+    }
+
+
+def _page_frames(pid: int) -> Iterator[int]:
+    """The physical pages that a process has in memory."""
+    with Path(f"/proc/{pid}/pagemap").open("rb", buffering=0) as table:
+        for first, last, resident in _MAPPING.findall(Path(f"/proc/{pid}/smaps").read_text()):
+            if int(resident):  # reserved ranges can span terabytes
+                start, end = (int(address, 16) // mmap.PAGESIZE * _ENTRY_BYTES for address in (first, last))
+                entries = memoryview(os.pread(table.fileno(), end - start, start)).cast("Q")
+                yield from (entry & _FRAME for entry in entries if entry & _PRESENT)
 
 
 def cpu_seconds(daemons: Mapping[str, Sequence[int]]) -> float:
@@ -106,7 +123,7 @@ def main(runs: int) -> None:
         time.sleep(SETTLING)
         for _ in range(runs):
             daemons = daemons_of(lab)
-            sizes = {f"resident MiB of {host}": kib / 1024 for host, kib in memory(daemons).items()}
+            sizes = {f"MiB of {host}": kib / 1024 for host, kib in memory(daemons).items()}
             for figure, value in (measure(daemons) | sizes).items():
                 values[figure, "swarmctl"].append(value)
         values |= {(figure, "swarmctl"): [value] for figure, value in written(lab).items()}

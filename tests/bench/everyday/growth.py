@@ -74,11 +74,16 @@ def _call_neighbours(side: Side) -> None:
 
 
 def _measure(turn: Turn, verb: str) -> Run:
-    """`swarmctl` waits for the result. To poll a host's containers instead would cost more on a crowded host."""
+    """`swarmctl` waits for the result. To poll a host's containers instead would cost more on a crowded host.
+
+    The CPU time leaves out what the agents use in as long a time of doing nothing.
+    """
     assert turn.side.lab is not None and turn.host.swarmctl is not None
     agents = {host.name: [hosts.processes(host).daemon or 0] for host in turn.side.lab.layout.hosts}
     cpu, start = cpu_seconds(agents), time.monotonic()
     turn.host.swarmctl(turn.fill(_OPERATIONS[verb]))
     seconds = time.monotonic() - start
     time.sleep(REST)
-    return Run(seconds, cpu_seconds(agents) - cpu, None)
+    at_end = cpu_seconds(agents)
+    time.sleep(seconds + REST)
+    return Run(seconds, at_end - cpu - (cpu_seconds(agents) - at_end), None)

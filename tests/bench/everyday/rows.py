@@ -178,9 +178,11 @@ class Figure:
 
 
 def timed(turn: Turn, work: Callable[[], object]) -> Run:
+    """The CPU time leaves out what the idle daemons would have used meanwhile."""
     cpu, start = turn.side.cpu(), time.monotonic()
     done = work()
-    return Run(time.monotonic() - start, turn.side.cpu() - cpu, done)
+    seconds = time.monotonic() - start
+    return Run(seconds, max(0, turn.side.cpu() - cpu - turn.side.idle_share * seconds), done)
 
 
 def alternate(result: Result, ours: Side, docker: Side, numbers: range, measure: Callable[[Turn], Run]) -> Result:

@@ -9,9 +9,10 @@ import shlex
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, redirect_stdout, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -30,6 +31,7 @@ from tests.support.lab import SWARMCTL, TestLab, isolate, temporary_lab
 
 MANAGER, WORKER = 0, 1
 TIMEOUT = 300.0
+IDLE_SECONDS = 5
 
 
 @dataclass(frozen=True)
@@ -85,10 +87,16 @@ class Side:
     directory: Path  # for files that commands write
     cgroups: tuple[Path, ...]  # of the daemons, and of the containers' monitors if those have their own
     lab: TestLab | None = None
+    idle_share: float = 0  # of a core, without containers
 
     def cpu(self) -> float:
         """Seconds of CPU time of the daemons and of all processes that they started, except containers."""
         return sum(map(_cpu, self.cgroups))
+
+    def measure_idle_share(self) -> float:
+        cpu = self.cpu()
+        time.sleep(IDLE_SECONDS)
+        return (self.cpu() - cpu) / IDLE_SECONDS
 
     def clear(self) -> None:
         """Removes everything that rows have made, even if they failed halfway."""
@@ -111,11 +119,14 @@ class Side:
 def both(inputs: Inputs) -> Iterator[tuple[Side, Side]]:
     """Ours and Docker's."""
     with ExitStack() as stack:
-        sides = _ours(stack, inputs.directory / "ours"), _docker(stack, inputs.directory / "docker")
-        for side in sides:
-            for host in side.hosts:
-                stack.enter_context(_registry(host, inputs))
-        yield sides
+        ours, docker = _ours(stack, inputs.directory / "ours"), _docker(stack, inputs.directory / "docker")
+        for host in (*ours.hosts, *docker.hosts):
+            stack.enter_context(_registry(host, inputs))
+        time.sleep(IDLE_SECONDS)  # Docker's daemons have only just started
+        yield (
+            replace(ours, idle_share=ours.measure_idle_share()),
+            replace(docker, idle_share=docker.measure_idle_share()),
+        )
 
 
 def _ours(stack: ExitStack, directory: Path) -> Side:

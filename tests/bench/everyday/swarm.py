@@ -1,6 +1,5 @@
 """The rows of services, stacks and nodes, and of short and long lists."""
 
-import time
 from collections.abc import Iterator
 from functools import partial
 
@@ -18,11 +17,9 @@ from tests.bench.everyday.rows import (
     Turn,
     objects,
     running,
-    timed,
     wait_for,
 )
 
-IDLE_SECONDS = 5
 _SERVICES = "service ls -q"
 
 
@@ -121,5 +118,5 @@ def _lists(inputs: Inputs, *, count: int, aim_of_deploy: float) -> Iterator[Step
 
 
 def _idle_second(turn: Turn) -> Run:
-    cpu = timed(turn, lambda: time.sleep(IDLE_SECONDS)).cpu / IDLE_SECONDS
+    cpu = turn.side.measure_idle_share()
     return Run(cpu, cpu, None)
