@@ -31,7 +31,8 @@ def test_a_build_and_a_leak_lose_before_the_database(tmp_path: Path) -> None:
         lab.import_busybox("box", "sh", "dd", "sleep", "cat")
         create = "service", "create", "--update-monitor=1s", "--stop-signal=SIGKILL"
         there = *create, "--constraint=node.hostname==w1"
-        lab.swarmctl(*there, "--name=db", "--mount=source=data,target=/data", "box", "sh", "-c", DATABASE)
+        of_database = "--name=db", "--label=swarm.database=true", "--mount=source=data,target=/data"
+        lab.swarmctl(*there, *of_database, "box", "sh", "-c", DATABASE)
         limits = {name: ParentMemory(cgroups.hierarchies(), lab.host(name).cgroup) for name in ("m1", "w1")}
         eventually(lambda: limits["w1"].used() > 150 << 20)
         assert limits["m1"].limit() and limits["w1"].limit() == 256 << 20
