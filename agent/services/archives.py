@@ -10,7 +10,7 @@ from pathlib import Path
 from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.images.limits import MAX_ARCHIVE_BYTES, check_archive_size
 
-from agent.host.disk import check_room, disk_error
+from agent.host.disk import disk_error, make_room
 
 DISCARD_TIMEOUT = 10.0  # seconds
 
@@ -40,7 +40,7 @@ async def receive(pieces: AsyncIterator[bytes], path: Path, limit: int = MAX_ARC
         async for piece in pieces:
             total += len(piece)
             check_archive_size(total, limit)
-            check_room(path.parent, len(piece))
+            await make_room(path.parent, len(piece))
             await asyncio.to_thread(_write, stream, piece)
     return total
 

@@ -23,7 +23,7 @@ from swarm.builds.patterns import clean, walk
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.process import Completed, run
 
-from agent.host.disk import MAKE_ROOM, check_room
+from agent.host.disk import MAKE_ROOM, make_room
 from agent.images.build.client import BuildClient
 from agent.images.build.files import authorization
 from agent.images.build.files.roots import file_errors, resolve
@@ -211,7 +211,7 @@ class _Repository:
         )
         try:
             while not running.done():
-                check_room(self.tree)
+                await make_room(self.tree)
                 await asyncio.wait({running}, timeout=_ROOM_CHECK_SECONDS)
             done = running.result()
         except DeadlineExceeded as error:

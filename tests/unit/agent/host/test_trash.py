@@ -11,6 +11,7 @@ from swarm.host.process import run
 
 from agent.host import disk
 from agent.host.trash import TRASH
+from agent.services import archives
 from tests.support.trash import NEVER, trash_of
 from tests.support.waiting import until
 
@@ -85,6 +86,17 @@ async def test_nothing_is_refused_for_the_space_that_the_trash_holds(small: Path
         assert not in_trash()
         with pytest.raises(ResourceExhausted):
             await check(small, 10 * MB)
+
+
+@pytest.mark.root
+async def test_an_upload_gets_the_space_that_the_trash_holds(small: Path) -> None:
+    async def pieces() -> AsyncIterator[bytes]:
+        for _ in range(8):
+            yield bytes(MB)
+
+    with trash_of(small):
+        await disk.discard_tree(tree(small / "old", 5 * MB))
+        assert await archives.receive(pieces(), small / "upload") == 8 * MB
 
 
 @pytest.mark.root
