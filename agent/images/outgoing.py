@@ -3,7 +3,7 @@
 import json
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from typing import Any
 
 from swarm.basics.errors import InternalError, InvalidArgument
@@ -12,7 +12,8 @@ from swarm.images.documents import digest_of
 
 from agent.host import disk
 from agent.images.interface import PushResult
-from agent.images.messages import skipped_blob
+from agent.images.messages import Unsupported, skipped_blob
+from agent.images.reference import Reference
 from agent.images.registry.manifests import layer_digests
 from agent.images.registry_access import RegistryAccess
 from agent.images.storage.buildah import PULL_TIMEOUT, RETRY_OPTIONS
@@ -45,20 +46,44 @@ class Outgoing:
                 yield skipped_blob(blob)
             yield PushResult(digest_of(manifest))
             return
-        digest_file = self._buildah.temporary / f"digest-{secrets.token_hex(16)}"
         try:
-            async with self._without_patches(stored_id) as image_id:
-                with self._buildah.auth_file(await self._storage.logins.file(wanted.registry, auth)) as credentials:
-                    words = ["push", "--digestfile", str(digest_file), *RETRY_OPTIONS, *self._buildah.policy_options()]
-                    words += [*self._buildah.registry_options(wanted), *credentials, image_id]
-                    words.append(f"docker://{wanted.pullable}")
-                    async for line in self._storage.stream(words, f"image {wanted}", PULL_TIMEOUT):
-                        yield line
-            layers.note_push(stored_id, digest := digest_file.read_text().strip())
-            yield PushResult(digest)
+            async with (
+                self._without_patches(stored_id) as image_id,
+                aclosing(self._send(image_id, wanted, auth)) as lines,
+            ):
+                async for line in lines:
+                    if isinstance(line, PushResult):
+                        layers.note_push(stored_id, line)
+                    yield line
         except InternalError:  # neither the registry nor the disk's room is at fault
             layers.suspects.update(one.id for one in layers.of_images(filter(None, [layers.by_id(stored_id)])))
             raise
+
+    async def _send(self, image_id: str, wanted: Reference, auth: str) -> AsyncGenerator[str]:
+        """buildah pushes, unless our own client can reuse layers, and the registry takes its uploads."""
+        from agent.images.upload import ImageUpload  # loads the HTTP client
+
+        if not wanted.digest and not self._access.needs_buildah():
+            layers, line = await self._storage.intact_layers(), ""
+            with suppress(Unsupported):
+                async with (
+                    self._access.pushing(wanted, auth) as client,
+                    aclosing(ImageUpload(self._storage, layers, image_id, wanted, client).run()) as lines,
+                ):
+                    async for line in lines:
+                        yield line
+            if isinstance(line, PushResult):
+                return
+        digest_file = self._buildah.temporary / f"digest-{secrets.token_hex(16)}"
+        try:
+            with self._buildah.auth_file(await self._storage.logins.file(wanted.registry, auth)) as credentials:
+                words = ["push", "--digestfile", str(digest_file), *RETRY_OPTIONS, *self._buildah.policy_options()]
+                words += [*self._buildah.registry_options(wanted), *credentials, image_id]
+                words.append(f"docker://{wanted.pullable}")
+                async with aclosing(self._storage.stream(words, f"image {wanted}", PULL_TIMEOUT)) as lines:
+                    async for line in lines:
+                        yield line
+            yield PushResult(digest_file.read_text().strip())
         finally:
             digest_file.unlink(missing_ok=True)
 

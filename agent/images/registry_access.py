@@ -1,6 +1,7 @@
 """Gives the registry client what this node knows: the host's configuration, the credentials, and the node's certificate."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import cached_property
 from typing import TYPE_CHECKING
@@ -17,6 +18,7 @@ from agent.images.registry.sources import PullSource, needs_buildah, sources_of
 from agent.images.storage.directory import Storage
 
 if TYPE_CHECKING:
+    from agent.images.registry.client import Client
     from agent.images.registry.lookups import FindLogin, Registries
 
 LOGIN_TIMEOUT = 20.0  # seconds for buildah
@@ -79,6 +81,12 @@ class RegistryAccess:
             return None
         source, find_login, tls = self._directly_to(wanted, auth)
         return await self.registries.tag(source, await find_login(wanted), tls, digests)
+
+    @asynccontextmanager
+    async def pushing(self, wanted: Reference, auth: str) -> AsyncIterator[Client]:
+        source, find_login, tls = self._directly_to(wanted, auth)
+        async with self.registries.pushing(source, await find_login(wanted), tls) as client:
+            yield client
 
     def _directly_to(self, wanted: Reference, auth: str) -> tuple[PullSource, FindLogin, TlsFiles | None]:
         """Like `to`, for logins and pushes. Mirrors and other locations serve only pulls."""

@@ -217,3 +217,26 @@ async def test_buildah_applies_the_settings_that_only_it_reads(
     assert (await images.ensure(f"{plain.address}/web:1")).id == IMAGE.id
     with pytest.raises(SwarmError, match=r"rejected by policy|blocked"):
         await images.ensure(f"{plain.address}/other:1")
+
+
+@pytest.mark.parametrize("repository", ["base", "web"])
+async def test_a_push_sends_no_layer_that_was_pulled_from_that_registry(
+    base: Path, with_tokens: Registry, repository: str
+) -> None:
+    address, images = with_tokens.address, node(base, "b")
+    _, pulled = await publish(base, f"{address}/base:1", auth("writer"))
+    await last(images.pull(f"{address}/base:1", auth("reader")))
+    await images.tag(f"{address}/base:1", f"{address}/mirror:1")
+    assert await last(images.push(f"{address}/mirror:1", auth("writer"))) == pulled
+
+    layers, name = [*IMAGE.layers, tar_of({"large": os.urandom(3 << 20)})], f"{address}/{repository}:2"
+    for derived in SmallImage(layers), SmallImage([*layers, tar_of({"c": b"3"})]):
+        (base / "derived.tar").write_bytes(classic_archive({name: derived}))
+        await images.load(base / "derived.tar")
+        with pytest.raises(PermissionDenied):
+            await last(images.push(name, auth("reader")))
+        uploads = with_tokens.count("digest=sha256")
+        digest = await last(images.push(name, auth("writer")))
+        assert with_tokens.count("digest=sha256") == uploads + 2  # the new layer and the configuration
+        assert (await images.resolve(name, auth("reader"))).digest == digest
+    assert await last(node(base, "c").pull(name, auth("reader"))) == derived.id

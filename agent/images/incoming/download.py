@@ -20,7 +20,7 @@ from swarm.basics.errors import FailedPrecondition, InternalError, NotFound, Swa
 from swarm.concurrency.cancellation import run_shielded
 from swarm.concurrency.retry import Backoff, retry
 from swarm.concurrency.task_groups import first_failure
-from swarm.images.compression import DAMAGED, XZ
+from swarm.images.compression import DAMAGED, GZIP, XZ
 from swarm.images.documents import digest_of
 
 from agent.host.disk import disk_error, remove_tree, scratch, within_room
@@ -33,6 +33,7 @@ from agent.images.registry.client import Client
 from agent.images.registry.manifests import SHA256, config_digest, layer_digests, require_known_format
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import ImageParts, add_image, add_pulled_image
+from agent.images.storage.known_blobs import KnownBlob
 from agent.images.storage.layer_archives import on_threads, read_layer
 from agent.images.storage.layers import Layers
 from agent.images.storage.placing import UnpackedLayer
@@ -135,7 +136,7 @@ class ImageDownload:
                     await self._retrying(partial(self.client.download, blob))
                 for position in positions:  # in the store, each has its own files
                     arrived[position] = await self._unpack(layers, blob, diff_id, directory / str(position))
-                await asyncio.to_thread(blob.path.unlink)
+                await asyncio.to_thread(self._note_and_delete, blob, diff_id)
 
         missing = range(stored, len(diff_ids))
         try:
@@ -147,6 +148,13 @@ class ImageDownload:
         if len(layers.stored_chain(diff_ids)) < stored:
             raise Unavailable(f"image {self.wanted} shares layers with one that was removed meanwhile; pull it again")
         return [arrived[position] for position in missing]
+
+    def _note_and_delete(self, blob: BlobFile, diff_id: str) -> None:
+        """Call it when the blob has proved to be that layer. Blocks. Raises OSError."""
+        if blob.begins_with(GZIP):  # which all programs can pull
+            known = KnownBlob(diff_id, blob.digest, blob.size, self.wanted.registry, self.wanted.path)
+            self.storage.known_blobs.add([known])
+        blob.path.unlink()
 
     async def _unpack(self, layers: Layers, blob: BlobFile, diff_id: str, target: Path) -> _Arrived:
         """Unpacks a layer into `target`, or decompresses it there if only buildah can unpack it. Also raises OSError."""
@@ -167,9 +175,8 @@ class ImageDownload:
         return layer
 
     async def _decompress(self, blob: BlobFile, archive: Path) -> str:
-        with blob.path.open("rb") as file:
-            if file.read(len(XZ)) == XZ:
-                raise self._unusable("it has a layer in the format xz", UnknownFormat)
+        if blob.begins_with(XZ):
+            raise self._unusable("it has a layer in the format xz", UnknownFormat)
         try:
             return await Span.whole(blob.path).write_to(archive)
         except DAMAGED as error:

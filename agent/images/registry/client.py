@@ -45,9 +45,9 @@ PLUGIN_CONFIG = "application/vnd.docker.plugin.v1+json"
 @dataclass(frozen=True)
 class _Request:
     method: str
-    path: str  # below the repository; empty for the root of the API
+    path: str  # below the repository, unless it begins with a slash; empty for the root of the API
     headers: Mapping[str, str] = field(default_factory=lambda: {"Accept": MANIFESTS})
-    body: bytes | None = None
+    body: bytes | BlobFile | None = None
     blob: BlobFile | None = None  # takes the body of the response
 
 
@@ -116,6 +116,32 @@ class Client:
         headers = {"Content-Type": json.loads(manifest).get("mediaType") or MANIFEST}
         challenges = await self._challenges() if self._authorization else []  # a token for reading is not enough
         await self._request(_Request("PUT", f"manifests/{self._reference.tag}", headers, manifest), challenges)
+
+    async def has_blob(self, digest: str) -> bool:
+        with contextlib.suppress(ImageNotFound):
+            await self._request(_Request("HEAD", f"blobs/{digest}"))
+            return True
+        return False
+
+    async def mount(self, digest: str, repository: str) -> bool:
+        """Asks the registry to take a blob from another of its repositories. Returns whether it did."""
+        request = _Request("POST", f"blobs/uploads/?{urllib.parse.urlencode({'mount': digest, 'from': repository})}")
+        scope = f"repository:{self._reference.path}:pull,push repository:{repository}:pull"
+        with contextlib.suppress(PermissionDenied, ImageNotFound, Unsupported):
+            return (await self._request(request, await self._challenges(scope))).status == 201
+        return False
+
+    async def upload(self, blob: BlobFile | bytes) -> None:
+        """Sends a blob in one request. Raises Unsupported if the registry wants it otherwise, or on another server."""
+        digest, size = (digest_of(blob), len(blob)) if isinstance(blob, bytes) else (blob.digest, blob.size)
+        location = (await self._request(_Request("POST", "blobs/uploads/"))).get("Location")
+        origin = self._url(self._link.scheme, "/")
+        if not (path := "/" + location.removeprefix(origin) if location.startswith(origin) else location).startswith(
+            "/"
+        ):
+            raise Unsupported(f"{self._subject}: the registry takes uploads at another address")
+        headers = {"Content-Type": "application/octet-stream", "Content-Length": str(size)}
+        await self._request(_Request("PUT", f"{path}{'&' if '?' in path else '?'}digest={digest}", headers, blob))
 
     async def check_login(self) -> None:
         """Raises PermissionDenied if the registry refuses the login."""
@@ -188,11 +214,11 @@ class Client:
         kind = Unsupported if response.status in (400, 405, 406, 415, 501) else Unavailable
         raise kind(f"{self._subject}: the registry answered with status {response.status}; try again later")
 
-    async def _challenges(self) -> list[Challenge]:
-        """How the registry wants clients to log in. A scope in this answer is only an example."""
+    async def _challenges(self, scope: str = "") -> list[Challenge]:
+        """How the registry wants clients to log in. `scope` replaces the one in its answer, which is only an example."""
         response = await self._send(_Request("GET", ""), "")
         found = parse_challenges(response.all("WWW-Authenticate")) if response.status == 401 else []
-        return [replace(each, parameters={**each.parameters, "scope": ""}) for each in found]
+        return [replace(each, parameters={**each.parameters, "scope": scope}) for each in found]
 
     async def _log_in(self, request: _Request, challenges: Sequence[Challenge]) -> http.Response:
         """Repeats a request with each authentication scheme that the registry offers. If none works, raises the first error."""
@@ -228,6 +254,8 @@ class Client:
         return response
 
     def _url(self, scheme: str, path: str) -> str:
+        if path.startswith("/"):
+            return f"{scheme}://{self._host}{path}"
         return f"{scheme}://{self._host}/v2/{self._reference.path}/{path}" if path else f"{scheme}://{self._host}/v2/"
 
     async def _follow(self, request: _Request, url: str, authorization: str) -> http.Response:
@@ -347,7 +375,7 @@ class Client:
             raise Unavailable(f"{self._subject}: the registry names a token service without TLS: {realm}")
         query = {"service": parameters.get("service", "")}
         if request.path:
-            actions = "pull,push" if request.method == "PUT" else "pull"
+            actions = "pull,push" if request.method in ("PUT", "POST") else "pull"
             query["scope"] = parameters.get("scope") or f"repository:{self._reference.path}:{actions}"
         try:
             if self._login is not None and self._login.username == IDENTITY_TOKEN:
@@ -356,7 +384,8 @@ class Client:
                 response = await self._fetch(_Request("POST", "", form, urllib.parse.urlencode(query).encode()), realm)
             else:
                 query |= {"account": self._login.username} if self._login is not None else {}
-                url = f"{realm}{'&' if '?' in realm else '?'}{urllib.parse.urlencode(query)}"
+                repeated = query | {"scope": query.get("scope", "").split()}  # only a form has them all in one field
+                url = f"{realm}{'&' if '?' in realm else '?'}{urllib.parse.urlencode(repeated, doseq=True)}"
                 response = await self._follow(_Request("GET", "", {}), url, self._basic())
         except http.NotTls:
             raise Unavailable(f"{self._subject}: the registry's token service does not speak TLS: {realm}") from None

@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import LoginSpec, Platform
 from agent.images.messages import ImageNotFound, Unsupported, login_error
 from agent.images.reference import Reference
 from agent.images.registry.blobs import BlobFile
-from agent.images.registry.client import Client, Documents
+from agent.images.registry.client import DOWNLOAD_IDLE_TIMEOUT, Client, Documents
 from agent.images.registry.links import Links
 from agent.images.registry.manifests import SHA256, layer_digests, platforms_of, variants_of
 from agent.images.registry.sources import PullSource
@@ -160,6 +160,12 @@ class Registries:
                     await client.put_manifest(manifest)
                     return manifest
             return None
+
+    def pushing(
+        self, source: PullSource, login: LoginSpec | None, tls: TlsFiles | None
+    ) -> contextlib.AbstractAsyncContextManager[Client]:
+        """A client that waits while the registry stores a large blob."""
+        return self._client(source, login, tls, DOWNLOAD_IDLE_TIMEOUT)
 
     async def download_plugin(
         self, directory: Path, sources: Sequence[PullSource], find_login: FindLogin, tls: TlsFiles | None = None

@@ -19,6 +19,7 @@ from agent.images.registry.credentials import Logins
 from agent.images.storage import dropping, placing
 from agent.images.storage.buildah import Buildah
 from agent.images.storage.integrity import Integrity
+from agent.images.storage.known_blobs import KnownBlobs
 from agent.images.storage.layers import Layers
 from agent.images.storage.marks import GivenNames, Holds, PrivateRepositories
 from agent.images.storage.partial import PartialImages
@@ -49,6 +50,7 @@ class Storage:
         self.holds = Holds(state_dir / "images-held")
         self.private = PrivateRepositories(state_dir / "images-private")
         self.partial = PartialImages(state_dir / "images-partial")
+        self.known_blobs = KnownBlobs(self.directory / "known-blobs.json")
         self._given_names = GivenNames(state_dir / "images-named")
         self._rootfs_directory = state_dir / "rootfs"
         self._standalone_directory = state_dir / "engine" / "rootfs"

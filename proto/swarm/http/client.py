@@ -13,7 +13,16 @@ import asyncio
 import os
 import socket
 import ssl
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, replace
@@ -97,7 +106,7 @@ async def fetch(
     method: str,
     url: str,
     headers: Mapping[str, str] | None = None,
-    body: bytes | None = None,
+    body: bytes | AsyncIterable[bytes] | None = None,
     *,
     max_body: int,
     receive: Callable[[Response, AsyncIterator[bytes]], Awaitable[None]] | None = None,
@@ -134,7 +143,7 @@ async def stream(
     method: str,
     url: str,
     headers: Mapping[str, str] | None = None,
-    body: bytes | None = None,
+    body: bytes | AsyncIterable[bytes] | None = None,
     *,
     idle_timeout: float | None = None,
     tls: ssl.SSLContext | None = None,
@@ -152,6 +161,7 @@ async def stream(
     async with AsyncExitStack() as stack:
         with _http_errors():
             target, host = _parse(url)
+            content = aiter(body) if isinstance(body, AsyncIterable) else body
             if tls is None and target.scheme == b"https":
                 tls = await asyncio.to_thread(client_context)
             sent = {"Host": host, "User-Agent": "swarmctl", "Accept-Encoding": "identity", **(headers or {})}
@@ -159,7 +169,7 @@ async def stream(
             connections = connections or await stack.enter_async_context(aclosing(Connections()))
             pool = await connections.pool(tls, proxy, unix_socket)
             response = await stack.enter_async_context(
-                pool.stream(method, target, headers=list(sent.items()), content=body, extensions=options)
+                pool.stream(method, target, headers=list(sent.items()), content=content, extensions=options)
             )
         received = [(name.decode().lower(), value.decode("latin-1")) for name, value in response.headers]
         yield Response(response.status, received, b""), await stack.enter_async_context(aclosing(_chunks(response)))

@@ -10,8 +10,9 @@ from typing import IO, Any
 
 DAMAGED = (EOFError, gzip.BadGzipFile, zlib.error, lzma.LZMAError, zstd.ZstdError)  # what reading may raise
 type Formats = Mapping[bytes, Callable[[IO[bytes]], Any]]  # by their first bytes
+GZIP = b"\x1f\x8b\x08"
 # These need little memory, whatever the file says. A file in xz can demand gigabytes, so no daemon reads one.
-BOUNDED: Formats = {b"\x1f\x8b\x08": gzip.open, b"\x28\xb5\x2f\xfd": zstd.open, b"BZh91AY&SY": bz2.open}
+BOUNDED: Formats = {GZIP: gzip.open, b"\x28\xb5\x2f\xfd": zstd.open, b"BZh91AY&SY": bz2.open}
 XZ = b"\xfd7zXZ\x00"
 EVERY: Formats = {**BOUNDED, XZ: lzma.open}
 
