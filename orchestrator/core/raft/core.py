@@ -80,6 +80,7 @@ class Core(Quiet):
         self._background = background
         self._observer = observer
         self._reads = Reads()
+        self._applied_alone: int | None = None
         self._last_sent = 0  # the last log index when entries were last sent
         self._published: Leadership | None = None
         self._asked: dict[str, int] = {}  # by member: when it sent the request that we respond to next, on its clock
@@ -143,6 +144,7 @@ class Core(Quiet):
         self._release_responses()
         if self.role is RaftRole.LEADER:
             self._reads.settle(self._proven_sequence(), self.applied_index())
+        self._applied_alone = self.applied_index() if self._is_ready() and not self.voter_nodes else None
         self._watch_disks()
         self._watch_transfer()
         self._publish()
@@ -355,6 +357,14 @@ class Core(Quiet):
             self._reads.add(done)
         else:
             done(None)
+
+    def read_alone(self) -> int | None:
+        """The applied index, if a read needs no proof. Any thread may call this.
+
+        That is so if this member was the only voter at the end of its last tick, and had applied all that the log has now.
+        No other member can lead before an entry of this log gives it a vote."""
+        index = self._applied_alone
+        return index if index is not None and index == self.last_index else None
 
     def stop(self) -> None:
         """Answers all waiting reads and proposals. No acknowledged write is lost."""

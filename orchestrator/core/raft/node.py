@@ -305,7 +305,7 @@ class RaftNode(Consensus):
 
     async def read_barrier(self, *, timeout: float) -> int:
         core = self._running()
-        index = await self._mailbox.call(
+        index = core.read_alone() or await self._mailbox.call(
             lambda done: self._links.post(core.read, done),
             timeout,
             "no majority of managers confirmed in time that this one still leads; repeat later",

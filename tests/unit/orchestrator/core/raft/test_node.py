@@ -49,6 +49,23 @@ async def test_a_founder_leads_alone_at_once(lab: Lab) -> None:
     assert only.machine.commands == [b"one"]
 
 
+async def test_only_a_single_voter_reads_without_its_tick_thread(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    [first] = await lab.grow(1)
+    core = first.node._core
+    assert core is not None
+    written = await first.node.propose(b"one", timeout=60)
+    await until(core.read_alone)
+    monkeypatch.setattr(core, "read", lambda _done: None)
+    assert await first.node.read_barrier(timeout=20) >= written.index
+
+    lab.managers.append(second := Manager(lab, "second"))
+    await second.start()
+    await second.join(first)
+    await until(lambda: first.node.is_voter("second"))
+    with pytest.raises(Unavailable, match="no majority"):
+        await first.node.read_barrier(timeout=0.05)
+
+
 async def test_one_grows_to_three_and_all_hold_everything(lab: Lab) -> None:
     [first] = await lab.grow(1)
     await write(first, b"before")
