@@ -150,6 +150,8 @@ def _docker(stack: ExitStack, directory: Path) -> Side:
     swarm = DockerSwarm(2, 1, path=docker26.search_path())
     stack.callback(swarm.down)
     swarm.up()
+    for number in range(1, len(swarm.namespaces()) + 1):  # our hosts begin without images
+        swarm.docker(number, "image", "rm", swarm.image)
     _move((pid for pids in swarm.daemons().values() for pid in pids), cgroup)
     found = (
         Host(address, Path("/run/netns", namespace), _client(swarm.address(number), directory))
