@@ -48,6 +48,14 @@ SLOW_HANDSHAKE = {"grpc.min_reconnect_backoff_ms": 10_000}
 # Options for a lasting stream that receives little. gRPC would answer most messages with a ping, to measure the bandwidth.
 SMALL_RESPONSES = {"grpc.http2.bdp_probe": 0, "grpc.http2.lookahead_bytes": 1 << 20}
 
+# gRPC would follow most responses with a ping, to measure the bandwidth. This fixed window is larger than that of ssh,
+# which may forward the socket.
+_FOR_SOCKETS: dict[str, int | str] = {
+    "grpc.default_authority": "localhost",
+    "grpc.http2.bdp_probe": 0,
+    "grpc.http2.lookahead_bytes": MAX_MESSAGE_BYTES,
+}
+
 # gRPC also gives its keepalive timeout to TCP. Pings are rare, because they wait behind the data on a slow link.
 _PATIENT: dict[str, int | str] = {
     "grpc.keepalive_time_ms": 10_000,
@@ -148,4 +156,4 @@ def open_blocking_local(socket: Path, account: Account | None = None, *, patient
 
 def _local_options(account: Account | None, patient: bool = False) -> list[tuple[str, int | str]]:
     named = [("grpc.primary_user_agent", account.user_agent)] if account else []
-    return [*_options(patient).items(), ("grpc.default_authority", "localhost"), *named]
+    return [*(_options(patient) | _FOR_SOCKETS).items(), *named]
