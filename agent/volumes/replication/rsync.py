@@ -22,6 +22,7 @@ from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.process import kill_group, missing_program, run, start_helper
 
 from agent.volumes.archive import DISK_FULL
+from agent.volumes.inventory import is_empty
 
 CHUNK_BYTES = 256 << 10
 FILES_FAILED = 23  # exit code if some files were not copied, for any reason
@@ -114,6 +115,9 @@ def _deleting(partial: bool) -> str:
 
 
 async def has_huge_file(directory: Path) -> bool:
+    with contextlib.suppress(OSError):
+        if is_empty(directory):
+            return False
     return bool((await run(["find", directory, "-size", _HUGE, "-print", "-quit"], timeout=600, check=False)).stdout)
 
 

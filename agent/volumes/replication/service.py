@@ -74,7 +74,8 @@ class NodeCopiesService(NodeCopiesServicer):
         try:
             return await run_shielded(compared.update(request))
         finally:
-            self.arrived()
+            if request.send_again or not request.record.HasField("position"):  # mere progress waits for the next report
+                self.arrived()
 
     def _compared_for(self, request: ChecksumRequest | UpdateComparisonRequest) -> ComparedCopies:
         start = CopyTransfer.Start(volume=request.volume, generation=request.generation)

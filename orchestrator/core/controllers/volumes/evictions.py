@@ -144,11 +144,13 @@ class Evictions:
 
     def _drain(self, node: Node) -> None:
         """Volumes that no service mounts are looked at only when it is their turn, because a node may have hundreds."""
-        names = names_on(self.snapshot, self._users, node)
-        unused = {name for name in names if not (self._users.mounts(name) or move_of(self.snapshot, name, node))}
-        room = self._drain_volumes(node, [name for name in names if name not in unused], self.max_idle_moves)
         left = {used.name for used in node.description.used_volumes if used.left_behind}
-        queue = sorted(unused, key=lambda name: (name in left, name))
+        gone = {name for name in left if _has_home_elsewhere(self.snapshot, name, node)}
+        names = [name for name in names_on(self.snapshot, self._users, node) if name not in gone]
+        unused = {name: move_of(self.snapshot, name, node) for name in names if not self._users.mounts(name)}
+        room = self.max_idle_moves - sum(not report_of(node, each).problem for each in unused.values() if each)
+        room = self._drain_volumes(node, [name for name in names if name not in unused], room)
+        queue = sorted((name for name, moving in unused.items() if not moving), key=lambda name: (name in left, name))
         while queue and room > 0:
             next_ones, queue = queue[:room], queue[room:]
             room = self._drain_volumes(node, next_ones, room)
@@ -233,6 +235,11 @@ class Evictions:
         self.snapshot = snapshot.with_changes(changes)
         self.changes += changes
         return True
+
+
+def _has_home_elsewhere(snapshot: Snapshot, name: str, node: Node) -> bool:
+    volume = snapshot.volumes.on_node(name, node.id)
+    return volume is not None and volume.home.node_id not in ("", node.id)
 
 
 def _awaits_data(task: Task) -> bool:
