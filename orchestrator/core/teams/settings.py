@@ -75,7 +75,7 @@ _FREE = {
     "ImagePolicy": "release min_age interval services generation",
     "BuildOptions": """dockerfile file contexts tags build_args labels target platform no_cache no_cache_stages pull
         hosts output push shm_size_bytes memory_bytes memory_swap_bytes cpu_period cpu_quota cpus
-        for_deployment patch_layers ignore_times memory_by_default""",
+        for_deployment patch_layers ignore_times lists_all_files memory_by_default""",
     "Opening": "reference session_id resume terminal stdin exec copy forward attach",
     "TerminalSize": "rows columns",
     "ExecCommand": "arguments environment directory user",
