@@ -21,6 +21,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2_grpc import add_NodeAgentServicer_to_server
 
+from agent.host.layout import ContainerOwner
 from agent.services.logs import NodeAgentService
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
@@ -39,6 +40,7 @@ class Container:
     short_name: str
     log_path: Path
     is_running: bool = True
+    owner: ContainerOwner = ContainerOwner.TASK
     output_complete: asyncio.Event = field(default_factory=asyncio.Event)
     view: Any = field(default_factory=lambda: SimpleNamespace(spec=types.ServiceSpec()))
 

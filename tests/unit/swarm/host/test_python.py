@@ -13,7 +13,7 @@ from tests import ROOT
 
 # The interpreter (not just its directory), by its path or by its name; and the module that starts it for us.
 STARTS_PYTHON = re.compile(
-    r"""sys\.executable(?!\)\.parent)|import .*\bexecutable\b|[\[(]\s*"python[0-9.]*",|multiprocessing"""
+    r"""sys\.executable(?!\)\.parent)|import .*\bexecutable\b|[\[(]\s*"python[0-9.]*",|(import|from) multiprocessing"""
 )
 
 

@@ -1,6 +1,7 @@
 """What a node reports about the room for backups and copies, on a small file system without reflinks."""
 
 import os
+import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -81,7 +82,10 @@ async def test_a_volume_that_takes_too_long_to_count_is_no_shortage(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("agent.volumes.replication.room.COUNT_TIMEOUT", 0)
+    counted = threading.Event()
+    monkeypatch.setattr("agent.host.trees.sizes_of", lambda *_: [counted.wait(60)])
     await node.fill(node.store.path("data"), 60)
+    counted.set()
     assert not node.reports
 
 
