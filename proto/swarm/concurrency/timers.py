@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+from functools import lru_cache
 
 from swarm.basics.clock import TOLERANCE, Clock
 
@@ -23,7 +24,20 @@ def about(seconds: float) -> float:
 
 
 async def sleep_about(seconds: float) -> None:
-    await asyncio.sleep(about(seconds))
+    """Sleeps for `about(seconds)`. All tasks that wake at the same whole second share one timer."""
+    if seconds < 1:
+        await asyncio.sleep(seconds)
+    else:
+        loop = asyncio.get_running_loop()
+        await _alarm(loop, round(loop.time() + seconds)).wait()
+
+
+@lru_cache(maxsize=32)
+def _alarm(loop: asyncio.AbstractEventLoop, second: int) -> asyncio.Event:
+    """An event that is set at this second of the loop's clock."""
+    rang = asyncio.Event()
+    loop.call_at(second, rang.set)
+    return rang
 
 
 async def until_clock_is_set(clock: Clock) -> float:

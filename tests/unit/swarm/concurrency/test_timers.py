@@ -17,6 +17,17 @@ async def test_long_sleeps_end_at_whole_seconds(began: float, seconds: float, en
 
 
 @pytest.mark.virtual_time
+async def test_a_cancelled_sleep_leaves_the_others_of_its_second_alone() -> None:
+    now = asyncio.get_running_loop().time
+    began = now()
+    cancelled, other = asyncio.create_task(sleep_about(2)), asyncio.create_task(sleep_about(2))
+    await sleep_about(1)
+    cancelled.cancel()
+    await other
+    assert now() - began == pytest.approx(2)
+
+
+@pytest.mark.virtual_time
 @pytest.mark.parametrize(("seconds", "ends"), [(1, [1, 2, 3]), (3, [3, 6, 9]), (0.25, [1, 1.25, 1.5])])
 async def test_aligned_checks_are_never_late_and_keep_their_period(seconds: float, ends: list[float]) -> None:
     now = asyncio.get_running_loop().time
