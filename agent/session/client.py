@@ -507,9 +507,15 @@ class SessionClient:
             )
             if min(self._applied_index, self._awaited_index) > acknowledged:
                 until = min(until, ack_at)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(max(0.0, until - now)):
-                    await self._wake.wait()
+            await self._rest(until - now)
+
+    async def _rest(self, seconds: float) -> None:
+        """Returns when there is something to send, or after `seconds`."""
+        timer = asyncio.get_running_loop().call_later(seconds, self._wake.set)
+        try:
+            await self._wake.wait()
+        finally:
+            timer.cancel()
 
 
 async def _is_connected(call: Any, timeout: float) -> bool:

@@ -1,10 +1,11 @@
 """Checks from one side whether tunnel packets pass to another host and back.
 
 The agent sends a frame through the ingress network to the other host's bridge, and that host's agent sends one back. The
-frames have an EtherType of their own, so the socket sees no other traffic. It is read at most once a second, so a container
-that sends such frames cannot keep the agent busy.
+frames have an EtherType of their own, so the socket sees no other traffic. The reader pauses after a number of them, so a
+container that sends such frames cannot keep the agent busy.
 """
 
+import asyncio
 import contextlib
 import socket
 from collections.abc import Callable
@@ -12,12 +13,10 @@ from collections.abc import Callable
 from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.timers import sleep_about
 
-from agent.host.processes import readable
-
 ETHER_TYPE = 0x88B5  # reserved for local use by IEEE 802
-INTERVAL = 1.0  # seconds
+PAUSE = 1.0  # seconds
 TIMEOUT = 4.0
-MAX_FRAMES = 200  # in one interval
+MAX_FRAMES = 200  # between two pauses
 _REQUEST, _REPLY = b"?", b"!"
 
 
@@ -37,22 +36,20 @@ class TunnelEcho:
         kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
         with socket.socket(socket.AF_PACKET, kind, socket.htons(ETHER_TYPE)) as self._socket:
             while True:
-                await readable(self._socket.fileno())
-                with contextlib.suppress(OSError):  # all is read, or the bridge is gone
-                    self._read(self._socket)
-                self._received.beat()
-                await sleep_about(INTERVAL)
+                for _ in range(MAX_FRAMES):
+                    with contextlib.suppress(OSError):  # the bridge is gone
+                        await self._take_frame(self._socket)
+                await sleep_about(PAUSE)
 
-    def _read(self, frames: socket.socket) -> None:
-        bridge = self._bridge()
-        for _ in range(MAX_FRAMES):
-            data, (interface, _, kind, _, mac) = frames.recvfrom(1)
-            if interface != bridge or kind != socket.PACKET_HOST:
-                continue
-            if data == _REQUEST:
-                frames.sendto(_REPLY, (bridge, ETHER_TYPE, 0, 0, mac))
-            else:
-                self._unanswered.discard(mac)
+    async def _take_frame(self, frames: socket.socket) -> None:
+        data, (interface, _, kind, _, mac) = await asyncio.get_running_loop().sock_recvfrom(frames, 1)
+        if interface != self._bridge() or kind != socket.PACKET_HOST:
+            return
+        if data == _REQUEST:
+            frames.sendto(_REPLY, (interface, ETHER_TYPE, 0, 0, mac))
+        else:
+            self._unanswered.discard(mac)
+            self._received.beat()
 
     async def is_lost(self, mac: bytes, size: int = 1) -> bool:
         """Whether `size` bytes to the bridge with this MAC get no answer. False if none can be sent."""
