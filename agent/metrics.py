@@ -17,6 +17,7 @@ from swarm.monitoring import table
 from swarm.monitoring.exposition import Page, load
 from swarm.v1.inside_pb2 import HostUsage
 
+from agent.host.kernel_files import KernelFiles
 from agent.node.host_usage import host_usage
 from agent.node.memory.kills import host_kills
 from agent.proxy.traffic.meter import Meter
@@ -86,7 +87,7 @@ def _add_host(page: Page, host: HostUsage) -> None:
     page.add(table.HOST_CPUS, host.cpus)
     page.add(table.HOST_MEMORY, host.memory_bytes)
     page.add(table.HOST_MEMORY_SIZE, host.memory_limit)
-    page.add(table.HOST_OOM_KILLS, host_kills() or 0)
+    page.add(table.HOST_OOM_KILLS, host_kills(KernelFiles()) or 0)
     page.add(table.HOST_DISK, host.disk_bytes)
     page.add(table.HOST_DISK_SIZE, host.disk_limit)
 

@@ -3,15 +3,17 @@
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-PROC = Path("/proc")
+from agent.host.kernel_files import PROC, KernelFiles
+
+CONNECTION_COUNT = "net.netfilter.nf_conntrack_count"
 CONNECTIONS = "net.netfilter.nf_conntrack_max"
 MAX_CONNECTIONS = 262_144  # what Linux gives hosts with more than 4 GiB
 MEMORY_PER_CONNECTION = 8192  # bytes of the host's memory; an entry takes about 320, so a full table takes 4 %
 NEIGHBOURS = 8192  # all network namespaces share this table, and Linux allows 1,024 entries
+_THREAD_LIMITS = ("kernel.pid_max", "kernel.threads-max")
 
 
 class KernelTable(NamedTuple):
@@ -36,37 +38,32 @@ def raise_limits(memory_bytes: int = 0, proc: Path = PROC) -> None:
         wanted[f"net.{family}.neigh.default.gc_thresh3"] = NEIGHBOURS
     for name, value in wanted.items():
         with suppress(OSError):
-            if _read(proc, name) < value:
-                _path(proc, name).write_text(str(value))
+            if int((path := proc / sysctl_file(name)).read_bytes()) < value:
+                path.write_text(str(value))
 
 
 def tracked_connections(proc: Path = PROC) -> int:
     """Counts the tracked connections of the calling thread's network namespace.
 
     Each namespace has its own count, and the same limit. Raises OSError."""
-    return _read(proc, "net.netfilter.nf_conntrack_count")
+    return int((proc / sysctl_file(CONNECTION_COUNT)).read_bytes())
 
 
-def tables(proc: Path = PROC, containers: Mapping[str, int] | None = None) -> Iterator[KernelTable]:
+def tables(proc: KernelFiles, containers: Mapping[str, int] | None = None) -> Iterator[KernelTable]:
     """The kernel's tables whose usage this host can read.
 
     `containers`: their `tracked_connections`, by what messages call them."""
-    with suppress(OSError):
-        counts = {"": tracked_connections(proc), **{f" in {name}": count for name, count in (containers or {}).items()}}
+    own, limit = proc.read(sysctl_file(CONNECTION_COUNT)), proc.read(sysctl_file(CONNECTIONS))
+    if own and limit:
+        counts = {"": int(own), **{f" in {name}": count for name, count in (containers or {}).items()}}
         where = max(counts, key=counts.__getitem__)
-        yield KernelTable(
-            "connections", f"tracked connections{where}", CONNECTIONS, counts[where], _read(proc, CONNECTIONS)
-        )
-    with suppress(OSError):
-        used = int((proc / "loadavg").read_bytes().split()[3].partition(b"/")[2])
-        limit, sysctl = min((_read(proc, name), name) for name in ("kernel.pid_max", "kernel.threads-max"))
-        yield KernelTable("threads", "processes and threads", sysctl, used, limit)
+        yield KernelTable("connections", f"tracked connections{where}", CONNECTIONS, counts[where], int(limit))
+    limits = {name: int(text) for name in _THREAD_LIMITS if (text := proc.read(sysctl_file(name)))}
+    if limits and (load := proc.read("loadavg")):
+        used, sysctl = int(load.split()[3].partition("/")[2]), min(limits, key=limits.__getitem__)
+        yield KernelTable("threads", "processes and threads", sysctl, used, limits[sysctl])
 
 
-@cache
-def _path(proc: Path, sysctl: str) -> Path:
-    return proc.joinpath("sys", *sysctl.split("."))
-
-
-def _read(proc: Path, sysctl: str) -> int:
-    return int(_path(proc, sysctl).read_bytes())
+def sysctl_file(sysctl: str) -> str:
+    """Its path below /proc."""
+    return "sys/" + sysctl.replace(".", "/")

@@ -10,7 +10,6 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from pathlib import Path
 
 from swarm.basics.clock import Clock
 from swarm.basics.errors import SwarmError
@@ -18,7 +17,8 @@ from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.concurrency.task_groups import first_of
 from swarm.concurrency.timers import sleep_about
 
-from agent.host.disk import text_or_empty
+from agent.host.kernel_files import PROC, KernelFiles
+from agent.host.kernel_limits import sysctl_file
 from agent.network.host.devices import BRIDGE_FILTER
 from agent.network.host.notifications import HostChange, Notifications
 from agent.network.layout import LEGACY_TABLES
@@ -35,7 +35,7 @@ FULL_INTERVAL = 300.0  # seconds after which the keepers run anyway, because the
 # After this many repairs or failures within the window, another program is undoing them. The watch then pauses after each.
 BURST, WINDOW, PAUSE = 10, 300.0, 30.0
 MAX_REPORT = 500  # characters
-_POLLED = LEGACY_TABLES, Path("/proc/sys", *BRIDGE_FILTER.split("."))
+_POLLED = str(LEGACY_TABLES.relative_to(PROC)), sysctl_file(BRIDGE_FILTER)
 
 
 class HostChanges:
@@ -43,7 +43,8 @@ class HostChanges:
 
     def __init__(self) -> None:
         self._notifications: Notifications | None = None
-        self._polled = _read_polled()
+        self._proc = KernelFiles()
+        self._polled = self._read_polled()
         try:
             self._notifications = Notifications()
         except OSError as error:
@@ -55,22 +56,21 @@ class HostChanges:
         await first_of(self._until_files_differ(), sleep_about(timeout), *notified)
 
     async def _until_files_differ(self) -> None:
-        while self._polled == _read_polled():
+        while self._polled == self._read_polled():
             await sleep_about(INTERVAL)
+
+    def _read_polled(self) -> list[str]:
+        return list(map(self._proc.read, _POLLED))
 
     def take(self) -> HostChange:
         """What was changed since the last call."""
-        before, self._polled = self._polled, _read_polled()
+        before, self._polled = self._polled, self._read_polled()
         found = self._notifications.take() if self._notifications else HostChange.NONE
         return found if before == self._polled else HostChange.ANY
 
     def close(self) -> None:
         if self._notifications:
             self._notifications.close()
-
-
-def _read_polled() -> list[str]:
-    return list(map(text_or_empty, _POLLED))
 
 
 async def watch_host(

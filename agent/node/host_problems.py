@@ -8,7 +8,6 @@ gone, so that a disk at the limit does not cause a report every few seconds.
 import os
 import re
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
@@ -18,7 +17,8 @@ from swarm.identity.peers import Peer
 from swarm.rules.reports import FREE_SPACE
 from swarm.v1.types_pb2 import HostProblem
 
-from agent.host.disk import file_reserve, reserve, text_or_empty, used_percent
+from agent.host.disk import file_reserve, reserve, used_percent
+from agent.host.kernel_files import KernelFiles
 from agent.host.kernel_limits import KernelTable
 from agent.network.firewall.problems import FIREWALL
 from agent.node.manager_process import ManagerProcess
@@ -38,6 +38,7 @@ WAITING_SHARE = 10.0  # percent of a minute in which all processes waited for me
 FILLED_SHARE = 0.8  # of a table of the kernel
 LATE_SHARE = 0.25  # a certificate that was not renewed is reported if less of its lifetime is left
 HYSTERESIS = 1.2  # a reported problem is gone when its figure is better than the limit by this factor
+_ALL_WAITED = re.compile(r"full \S+ avg60=([\d.]+)")
 _MOUNTED = ("", "images", "volumes", "containers", "manager")  # directories of STATE that may be separate disks
 
 
@@ -53,8 +54,10 @@ def disks(state: Path) -> Collection[Path]:
     """One directory on each disk that holds a part of `state`."""
     found: dict[int, Path] = {}
     for place in _mount_points(state):
-        with suppress(FileNotFoundError):  # a demotion may remove the manager's directory at any moment
+        try:
             found.setdefault(place.stat().st_dev, place)
+        except FileNotFoundError:  # a demotion may remove the manager's directory at any moment
+            continue
     return found.values()
 
 
@@ -80,13 +83,9 @@ def _of_disk(place: Path, disk: os.statvfs_result, known: Collection[str]) -> It
         yield HostProblem(kind=DISK_FILLING, problem=text, advice=FREE_SPACE)
 
 
-def memory_problems(
-    pressure: Path = Path("/proc/pressure/memory"), known: Collection[str] = ()
-) -> Iterator[HostProblem]:
-    """Reports a host that stalls for lack of memory.
-
-    `pressure`: the kernel's pressure stall information. Some kernels have none."""
-    found = re.search(r"^full .*\bavg60=([\d.]+)", text_or_empty(pressure), re.MULTILINE)
+def memory_problems(proc: KernelFiles, known: Collection[str] = ()) -> Iterator[HostProblem]:
+    """Reports a host that stalls for lack of memory. Some kernels have no pressure stall information."""
+    found = _ALL_WAITED.search(proc.read("pressure/memory"))
     waited = float(found[1]) if found else 0.0
     if waited >= WAITING_SHARE / (HYSTERESIS if MEMORY_SHORT in known else 1.0):
         yield HostProblem(

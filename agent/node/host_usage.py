@@ -7,10 +7,12 @@ from pathlib import Path
 
 from swarm.v1.inside_pb2 import HostUsage
 
+from agent.host.kernel_files import KernelFiles
 from agent.node.host_problems import disks
 
 _IDLE = (3, 4)  # the columns idle and iowait of /proc/stat
 _COLUMNS = 8  # the later ones are part of the first ones
+_MEMORY_SIZES = re.compile(r"(MemTotal|MemAvailable):\s+(\d+) kB")
 
 
 def host_usage(state: Path, proc: Path = Path("/proc")) -> HostUsage:
@@ -19,7 +21,7 @@ def host_usage(state: Path, proc: Path = Path("/proc")) -> HostUsage:
     `state`: the directory of the agent. Of its disks, the fullest one counts."""
     cpus = re.findall(r"^cpu(\d*) (.*)$", (proc / "stat").read_text(), re.MULTILINE)
     ticks = [int(word) for word in cpus[0][1].split()[:_COLUMNS]]  # the first line is the sum
-    memory = memory_sizes(proc)
+    memory = memory_sizes(KernelFiles(proc))
     used, size = max((_space(place) for place in disks(state)), key=lambda space: space[0] / max(1, space[1]))
     return HostUsage(
         at=time.monotonic(),
@@ -32,9 +34,11 @@ def host_usage(state: Path, proc: Path = Path("/proc")) -> HostUsage:
     )
 
 
-def memory_sizes(proc: Path = Path("/proc")) -> dict[str, int]:
-    """The bytes of `MemTotal` and `MemAvailable` in /proc/meminfo."""
-    found = re.findall(r"(MemTotal|MemAvailable):\s+(\d+) kB", (proc / "meminfo").read_bytes().decode())
+def memory_sizes(proc: KernelFiles) -> dict[str, int]:
+    """The bytes of `MemTotal` and `MemAvailable` in /proc/meminfo. Raises OSError."""
+    found = _MEMORY_SIZES.findall(proc.read("meminfo"))
+    if not found:
+        raise OSError("/proc/meminfo cannot be read")
     return {name: int(size) * 1024 for name, size in found}
 
 

@@ -14,6 +14,7 @@ from swarm.identity.peers import TlsFiles
 from swarm.v1.types_pb2 import GenericResource, HostProblem
 
 from agent.host import kernel_limits
+from agent.host.kernel_files import KernelFiles
 from agent.node.addresses.watch import AddressWatch
 from agent.node.host_problems import (
     MEMORY_SHORT,
@@ -61,6 +62,7 @@ class HostWatch:
         self._connections: dict[str, int] = {}  # that the kernel tracks, by container
         self._count_at = 0.0
         self._kills = TaskKills()
+        self._proc = KernelFiles()
 
     async def run(self) -> None:
         while True:
@@ -75,13 +77,13 @@ class HostWatch:
         """Raises SwarmError."""
         self.routing = await self.parts.follow_routes(self.address())
 
-    def find_problems(self) -> list[HostProblem]:
+    def find_problems(self, proc: KernelFiles | None = None) -> list[HostProblem]:
         """The host's current problems. Reads files."""
-        parts, known = self.parts, self.problems.kinds
-        found = [*disk_problems(parts.options.state, known), *memory_problems(known=known), *self.routing.problems]
+        parts, known, proc = self.parts, self.problems.kinds, proc or KernelFiles()
+        found = [*disk_problems(parts.options.state, known), *memory_problems(proc, known), *self.routing.problems]
         found += [*manager_problems(self.role.manager), *parts.firewall.problems, *parts.versions.problems]
         found += self.own_addresses.problems if self.own_addresses else ()
-        found += kernel_table_problems(kernel_limits.tables(containers=self._connections), known)
+        found += kernel_table_problems(kernel_limits.tables(proc, self._connections), known)
         if self.role.renewal.failed is not None:
             with contextlib.suppress(SwarmError):
                 found += certificate_problems(self.tls.read().peer, parts.clock.wall())
@@ -120,7 +122,7 @@ class HostWatch:
 
     def _read(self, tasks: list[TaskMemory]) -> tuple[list[GenericResource], list[HostProblem], bool]:
         """The part of a round that may block. Returns the devices, the problems, and whether the memory's report is new."""
-        found, memory = self.find_problems(), self.parts.memory
+        found, memory = self.find_problems(self._proc), self.parts.memory
         is_stalled = any(problem.kind == MEMORY_SHORT for problem in found)
         is_memory_new = memory is not None and memory.check(tasks, self.parts.clock.wall(), is_stalled=is_stalled)
         return self.parts.engine.backends.cdi.offers(), found, is_memory_new

@@ -61,6 +61,7 @@ class ManagerProcess:
     ) -> None:
         self._ready_timeout = ready_timeout
         self._options = options
+        self._problems_path = options.run / MANAGER_PROBLEMS
         self._arguments = arguments
         self._addresses = addresses
         self._started_with: set[tuple[str, str]] = set()  # the settings of the process
@@ -88,7 +89,7 @@ class ManagerProcess:
     def failed_loops(self) -> Sequence[HostProblem]:
         """What the process itself reports. Reads a file."""
         try:
-            return NodeDescription.FromString((self._options.run / MANAGER_PROBLEMS).read_bytes()).problems
+            return NodeDescription.FromString(self._problems_path.read_bytes()).problems
         except FileNotFoundError:
             return ()
 

@@ -1,9 +1,12 @@
 """Reads and limits the memory of the cgroup that holds all containers, on version 1 and 2."""
 
-from agent.host.disk import text_or_empty
+import re
+
+from agent.host.kernel_files import KernelFiles
 from agent.runtime import cgroups
 
 _NO_LIMIT = 1 << 62  # version 1 shows a number above this
+_CACHED_1, _CACHED_2 = (re.compile(rf"{prefix}(?:in)?active_file (\d+)") for prefix in ("total_", ""))
 
 
 class ParentMemory:
@@ -12,11 +15,15 @@ class ParentMemory:
     def __init__(self, host: cgroups.Hierarchies, parent: str) -> None:
         self._host, self._parent = host, parent
         self.is_supported = "memory" not in cgroups.missing_controllers(host)
-        self._group = cgroups.group_of(host, "memory", parent, "") if self.is_supported else None
+        group = cgroups.group_of(host, "memory", parent, "") if self.is_supported else None
+        self._files = KernelFiles(group) if group else None
         self._limit_file = "memory.max" if host.version_2_only else "memory.limit_in_bytes"
 
+    def _read(self, file: str) -> str:
+        return self._files.read(file) if self._files else ""
+
     def _number(self, file: str) -> int | None:
-        text = text_or_empty(self._group / file).strip() if self._group else ""
+        text = self._read(file).strip()
         return int(text) if text.isdigit() and int(text) < _NO_LIMIT else None
 
     def _write(self, file: str, value: int | str) -> None:
@@ -31,9 +38,10 @@ class ParentMemory:
 
     def used(self) -> int:
         """The bytes that the cgroup uses, without the cached files, which the kernel can drop."""
-        file, prefix = ("memory.current", "") if self._host.version_2_only else ("memory.usage_in_bytes", "total_")
-        parts = cgroups.counters(self._group / "memory.stat") if self._group else {}
-        cached = sum(parts.get(prefix + name, 0) for name in ("active_file", "inactive_file"))
+        file, pattern = (
+            ("memory.current", _CACHED_2) if self._host.version_2_only else ("memory.usage_in_bytes", _CACHED_1)
+        )
+        cached = sum(map(int, pattern.findall(self._read("memory.stat"))))
         return max(0, (self._number(file) or 0) - cached)
 
     def protect(self, size: int) -> None:

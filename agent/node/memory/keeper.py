@@ -21,6 +21,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1.types_pb2 import TASK_STATE_RUNNING, HostProblem, NodeDescription
 
 from agent.host.disk import text_or_empty
+from agent.host.kernel_files import KernelFiles
 from agent.node.host_usage import memory_sizes
 from agent.node.memory import rules
 from agent.node.memory.kills import KernelLog, Kill, kills_in
@@ -69,11 +70,11 @@ class MemoryKeeper:
         proc: Path = Path("/proc"),
     ) -> None:
         self._switch = host.order_switch(run_dir)
-        self._cgroup_parent, self._kernel, self._proc = cgroup_parent, kernel, proc
+        self._cgroup_parent, self._kernel, self._proc = cgroup_parent, kernel, KernelFiles(proc)
         self._parent = ParentMemory(groups, cgroup_parent)
         self._lock = threading.Lock()
         self._kills: deque[tuple[float, str]] = deque(maxlen=_KEPT_KILLS)  # when, and what
-        self._report = _Report(self._reserve(memory_sizes(proc)["MemTotal"]))
+        self._report = _Report(_reserve(memory_sizes(self._proc)["MemTotal"]) if exists(self._switch) else 0)
 
     def begin(self) -> None:
         """Turns the order on. The next `check` sets the limit."""
@@ -104,23 +105,20 @@ class MemoryKeeper:
         Returns whether the description has changed. `is_stalled`: programs of the host wait for memory."""
         names, reserved_bytes = {task.id: task.name for task in tasks}, sum(task.reserved_bytes for task in tasks)
         with self._lock:
-            before, sizes, steps = self._report, memory_sizes(self._proc), 0
+            before, reserve_bytes, steps = self._report, 0, 0
             problems = self._ran_out(names, now)
             if exists(self._switch):
-                used = self._parent.used()
+                sizes, used = memory_sizes(self._proc), self._parent.used()
+                reserve_bytes = _reserve(sizes["MemTotal"])
                 if obstacle := self._keep_reserve(rules.limit_of(sizes["MemTotal"]), used, reserved_bytes):
                     problems.append(obstacle)
                 free = min(sizes["MemAvailable"], (self._parent.limit() or sizes["MemTotal"]) - used)
                 steps = rules.WORST_SHORTAGE if is_stalled else rules.shortage(free, before.shortage)
-            self._report = _Report(self._reserve(sizes["MemTotal"]), steps, tuple(problems))
+            self._report = _Report(reserve_bytes, steps, tuple(problems))
         for problem in problems:
             if problem not in before.problems:
                 log.warning("this host %s", problem.problem)
         return self._report != before
-
-    def _reserve(self, host_bytes: int) -> int:
-        """The bytes to keep from containers for the host itself. The memory of a lab's host is all for its containers."""
-        return host_bytes - rules.limit_of(host_bytes) if exists(self._switch) and not memory_in_lab() else 0
 
     def _own_limit(self) -> int:
         return int(text_or_empty(self._switch) or 0)
@@ -157,6 +155,11 @@ class MemoryKeeper:
                 since=timestamp(self._kills[0][0]),
             )
         ]
+
+
+def _reserve(host_bytes: int) -> int:
+    """The bytes to keep from containers for the host itself. The memory of a lab's host is all for its containers."""
+    return 0 if memory_in_lab() else host_bytes - rules.limit_of(host_bytes)
 
 
 def _victim(kill: Kill, names: Mapping[str, str]) -> str:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
-from agent.host.disk import text_or_empty
+from agent.host.kernel_files import KernelFiles
 from agent.runtime import cgroups, helpers
 from agent.tasks.worker import TaskWorker
 
@@ -36,25 +36,24 @@ def kills_in(records: str, cgroup_parent: str) -> Iterator[Kill]:
     """Yields the OOM kills in the kernel's records.
 
     It leaves out those for another limit than that of the host or of `cgroup_parent`."""
-    parent = PurePosixPath("/", cgroup_parent)
     for found in _KILL.finditer(records):
-        group = PurePosixPath(found["group"])
+        parent, group = PurePosixPath("/", cgroup_parent), PurePosixPath(found["group"])
         if found["full"] is None or PurePosixPath(found["full"]) == parent:
             is_container = group.is_relative_to(parent) and group.name not in (cgroups.MONITORS, helpers.GROUP)
             yield Kill(found["program"], group.name if is_container else "")
 
 
-def host_kills(proc: Path = Path("/proc")) -> int | None:
+def host_kills(proc: KernelFiles) -> int | None:
     """How many processes the kernel has killed for lack of memory, in any cgroup. None if it does not say."""
-    found = re.search(r"\noom_kill (\d+)", text_or_empty(proc / "vmstat"))
-    return int(found[1]) if found else None
+    count = proc.read("vmstat").partition("\noom_kill ")[2].partition("\n")[0]
+    return int(count) if count else None
 
 
 class TaskKills:
     """Spares a host from reading each task's count of kills, while its own count stands still."""
 
     def __init__(self, proc: Path = Path("/proc")) -> None:
-        self._proc = proc
+        self._proc = KernelFiles(proc)
         self._count: int | None = None
         self._known: set[TaskWorker] = set()
 

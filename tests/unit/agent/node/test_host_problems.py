@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from swarm.identity.peers import Peer, Role
 
+from agent.host.kernel_files import KernelFiles
 from agent.node import host_problems
 from agent.node.host_problems import HostProblems, certificate_problems, clock_problems, disk_problems, memory_problems
 from agent.session.clocks import ClockComparison
@@ -83,13 +84,14 @@ def test_a_disk_at_the_limit_does_not_go_to_and_fro(tmp_path: Path, monkeypatch:
 
 
 def test_programs_that_wait_for_memory_are_a_problem(tmp_path: Path) -> None:
-    pressure = tmp_path / "memory"
-    assert not list(memory_problems(pressure))  # the kernel does not report it
+    proc, pressure = KernelFiles(tmp_path), tmp_path / "pressure/memory"
+    pressure.parent.mkdir()
+    assert not list(memory_problems(proc))  # the kernel does not report it
     some = "some avg10=80.00 avg60=70.00 avg300=9.00 total=1\n"
     pressure.write_text(some + "full avg10=60.00 avg60=4.00 avg300=2.00 total=1\n")
-    assert not list(memory_problems(pressure))
+    assert not list(memory_problems(proc))
     pressure.write_text(some + "full avg10=60.00 avg60=34.20 avg300=2.00 total=1\n")
-    (problem,) = memory_problems(pressure)
+    (problem,) = memory_problems(proc)
     assert "34 % of the last minute" in problem.problem
 
 

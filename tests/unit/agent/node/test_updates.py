@@ -11,6 +11,7 @@ from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.v1.dispatcher_pb2 import SessionSettings
 
 from agent.host import kernel_limits, processes
+from agent.host.kernel_files import KernelFiles
 from agent.node import updates
 from agent.node.host_problems import kernel_table_problems
 from tests.support.waiting import TIMEOUT, until
@@ -70,16 +71,18 @@ def test_limits_rise_with_the_memory_and_never_fall(tmp_path: Path) -> None:
 )
 def test_a_table_is_reported_before_it_is_full(tmp_path: Path, count: int, known: list[str], is_reported: bool) -> None:
     kernel(tmp_path, nf_conntrack_max=1000, nf_conntrack_count=count)
-    found = list(kernel_table_problems(kernel_limits.tables(tmp_path), known))
+    found = list(kernel_table_problems(kernel_limits.tables(KernelFiles(tmp_path)), known))
     assert ["sysctl net.netfilter.nf_conntrack_max=2000" in each.advice for each in found] == [True] * is_reported
 
 
 def test_the_fullest_table_of_a_container_is_reported_with_its_name(tmp_path: Path) -> None:
     kernel(tmp_path, nf_conntrack_max=1000, nf_conntrack_count=10)
-    (found,) = kernel_table_problems(kernel_limits.tables(tmp_path, {"task a": 810, "task b": 900, "task c": 5}))
+    (found,) = kernel_table_problems(
+        kernel_limits.tables(KernelFiles(tmp_path), {"task a": 810, "task b": 900, "task c": 5})
+    )
     assert found.problem.startswith("has 900 tracked connections in task b, ")
 
 
 def test_the_threads_of_this_host_can_be_read() -> None:
-    threads = next(table for table in kernel_limits.tables() if table.name == "threads")
+    threads = next(table for table in kernel_limits.tables(KernelFiles()) if table.name == "threads")
     assert 0 < threads.used < threads.limit
