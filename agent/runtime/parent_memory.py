@@ -36,13 +36,16 @@ class ParentMemory:
     def set_limit(self, size: int | None) -> None:
         self._write(self._limit_file, size or ("max" if self._host.version_2_only else -1))
 
-    def used(self) -> int:
-        """The bytes that the cgroup uses, without the cached files, which the kernel can drop."""
+    def used(self, exact_above: int = 0) -> int:
+        """The bytes that the cgroup uses, without the cached files, which the kernel can drop.
+
+        They are costly to count, so a result of at most `exact_above` may include them."""
         file, pattern = (
             ("memory.current", _CACHED_2) if self._host.version_2_only else ("memory.usage_in_bytes", _CACHED_1)
         )
-        cached = sum(map(int, pattern.findall(self._read("memory.stat"))))
-        return max(0, (self._number(file) or 0) - cached)
+        if (charged := self._number(file) or 0) <= exact_above:
+            return charged
+        return max(0, charged - sum(map(int, pattern.findall(self._read("memory.stat")))))
 
     def protect(self, size: int) -> None:
         """Sets `memory.low` of the containers' parent cgroup.

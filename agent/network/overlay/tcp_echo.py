@@ -51,7 +51,7 @@ class TcpEcho:
         where = struct.pack("HP", len(_FILTER), ctypes.addressof(program))
         self._socket.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, where)
         self._socket.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 1)
-        self._mac = b""
+        self._bridge, self._mac = "", b""
 
     def close(self) -> None:
         self._socket.close()
@@ -67,8 +67,6 @@ class TcpEcho:
         answered: set[bytes] = set()
         asking: set[bytes] = set()
         with contextlib.suppress(OSError):  # all is read, or the bridge is gone
-            self._socket.bind((bridge, _IPV4))  # it may have been replaced
-            self._mac = self._socket.getsockname()[4]
             for _ in range(MAX_FRAMES):
                 data, (_, _, kind, _, mac) = self._socket.recvfrom(_FRAME_BYTES)
                 segment = data[-_TCP_BYTES:]
@@ -76,8 +74,15 @@ class TcpEcho:
                 if kind == socket.PACKET_HOST and is_intact:
                     (asking if segment[3] == _REQUEST else answered).add(mac)
             is_flooded = True
+        if not answered or bridge != self._bridge:  # it may have been replaced
+            self._bind(bridge)
         self._send({*askers(), *asking} if is_flooded else asking, _REPLY)
         return None if is_flooded else answered
+
+    def _bind(self, bridge: str) -> None:
+        with contextlib.suppress(OSError):  # it is gone
+            self._socket.bind((bridge, _IPV4))
+            self._bridge, self._mac = bridge, self._socket.getsockname()[4]
 
     def ask(self, macs: Iterable[bytes]) -> None:
         self._send(macs, _REQUEST)

@@ -108,9 +108,10 @@ class MemoryKeeper:
             before, reserve_bytes, steps = self._report, 0, 0
             problems = self._ran_out(names, now)
             if exists(self._switch):
-                sizes, used = memory_sizes(self._proc), self._parent.used()
-                reserve_bytes = _reserve(sizes["MemTotal"])
-                if obstacle := self._keep_reserve(rules.limit_of(sizes["MemTotal"]), used, reserved_bytes):
+                sizes, limit = memory_sizes(self._proc), self._parent.limit()
+                wanted, reserve_bytes = rules.limit_of(sizes["MemTotal"]), _reserve(sizes["MemTotal"])
+                used = self._parent.used(exact_above=min(wanted, limit or wanted) - rules.PLENTY)
+                if obstacle := self._keep_reserve(limit, wanted, used, reserved_bytes):
                     problems.append(obstacle)
                 free = min(sizes["MemAvailable"], (self._parent.limit() or sizes["MemTotal"]) - used)
                 steps = rules.WORST_SHORTAGE if is_stalled else rules.shortage(free, before.shortage)
@@ -123,13 +124,13 @@ class MemoryKeeper:
     def _own_limit(self) -> int:
         return int(text_or_empty(self._switch) or 0)
 
-    def _keep_reserve(self, wanted: int, used: int, reserved_bytes: int) -> HostProblem | None:
+    def _keep_reserve(self, limit: int | None, wanted: int, used: int, reserved_bytes: int) -> HostProblem | None:
         """Returns what prevents it."""
         if not self._parent.is_supported:
             advice = "boot it with cgroup_enable=memory; on a Raspberry Pi, add that to /boot/firmware/cmdline.txt"
             return _no_reserve("its cgroup controller memory is off", advice)
         try:
-            if (current := self._parent.limit()) != wanted and current in (None, self._own_limit()):
+            if limit != wanted and limit in (None, self._own_limit()):
                 if not rules.may_limit(wanted, used):
                     return _no_reserve("its containers use that memory already", "limit or move some services")
                 self._parent.set_limit(wanted)

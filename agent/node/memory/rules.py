@@ -6,6 +6,7 @@ MIB = 1 << 20
 _STEPS = (512 * MIB, 256 * MIB, 128 * MIB)  # of free memory; they are few, because each change is a write to Raft
 _HYSTERESIS = 1.25
 WORST_SHORTAGE = len(_STEPS)
+PLENTY = int(_STEPS[0] * _HYSTERESIS)  # free bytes from which no rule needs the exact figure
 
 
 def limit_of(host_bytes: int) -> int:
