@@ -19,6 +19,8 @@ def find_cache_user(snapshot: Snapshot, name: str) -> Service | None:
     """The volume's only user, if that mounts it only as a cache, and nothing declares that its files matter.
 
     `name` may have placeholders. A command of `service run` is no further user."""
+    if not snapshot.services.may_mount_as_cache(name):
+        return None
     found = list(_mounts_of(snapshot, name))
     if len({service.id for service, _ in found}) != 1:
         return None

@@ -18,7 +18,7 @@ from swarm.specs.networking.networks import partner_of
 from swarm.specs.networking.ports import PortKey, port_keys
 from swarm.specs.scheduling.declarations import Quorum, quorum_of
 from swarm.specs.storage.anonymous import AnonymousOwner, owner_of_anonymous
-from swarm.specs.storage.volumes import is_single_writer
+from swarm.specs.storage.volumes import is_cache_path, is_single_writer
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     NODE_ROLE_MANAGER,
@@ -27,6 +27,7 @@ from swarm.v1.types_pb2 import (
     UPDATE_STATE_UPDATING,
     Cluster,
     Image,
+    Mount,
     Network,
     Node,
     NodeState,
@@ -404,6 +405,10 @@ class ServiceTable(Table[Service]):
         """The services that mount this volume or host path, or any whose name has placeholders. One may be listed twice."""
         return self._find("mount", source) + self._find("mount", _ANY_SOURCE)
 
+    def may_mount_as_cache(self, source: str) -> bool:
+        """Whether any service mounts this source at the path of a cache, or one whose name has placeholders."""
+        return ("cache", source) in self._index or ("cache", _ANY_SOURCE) in self._index
+
     def declares_single_writer(self, source: str) -> bool:
         """Whether the mount of any service says that this volume has a single writer."""
         return ("single writer", source) in self._index
@@ -425,6 +430,7 @@ class ServiceTable(Table[Service]):
         keys += _mount_keys(obj.spec)
         mounts = obj.spec.task.container.mounts
         keys += [("single writer", mount.source) for mount in mounts if is_single_writer(mount.volume.spec)]
+        keys += _source_keys("cache", (mount for mount in mounts if is_cache_path(mount.target)))
         if partner := partner_of(obj.spec.task):
             keys += [("sidecar", True), ("partner", partner)]
         if quorum := quorum_of(obj.spec):
@@ -453,8 +459,12 @@ def _stack_keys(stack: str, spec: ServiceSpec) -> Iterator[IndexKey]:
 
 
 def _mount_keys(spec: ServiceSpec) -> list[IndexKey]:
-    sources = {mount.source for mount in spec.task.container.mounts if mount.source}
-    return [("mount", key) for key in {_ANY_SOURCE if "{{" in each else each for each in sources}]
+    return _source_keys("mount", spec.task.container.mounts)
+
+
+def _source_keys(index: str, mounts: Iterable[Mount]) -> list[IndexKey]:
+    sources = {mount.source for mount in mounts if mount.source}
+    return [(index, key) for key in {_ANY_SOURCE if "{{" in each else each for each in sources}]
 
 
 class VersionTable[T: StoreObject](Table[T]):

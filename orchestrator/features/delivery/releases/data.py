@@ -101,11 +101,15 @@ def _heir(snapshot: Snapshot, stack: Stack, database: types.ServiceSpec) -> type
     if ("service", database.name) in stack.external:
         return None
     is_anonymous = not written_data(database)  # then its data stays with its name
-    writers = {spec.name: spec for spec in stack.services if is_anonymous or may_be_database(spec)}
-    if database.name in writers:
-        return writers[database.name]
+
+    def is_writer(spec: types.ServiceSpec) -> bool:
+        return is_anonymous or may_be_database(spec)
+
+    if namesake := next((spec for spec in stack.services if spec.name == database.name and is_writer(spec)), None):
+        return namesake
     beside = _ever_beside(snapshot, stack.name, database.name)  # these only share its data, for example to back it up
-    renamed = [spec for name, spec in writers.items() if name not in beside and common_data(spec, database)]
+    others = (spec for spec in stack.services if spec.name not in beside and is_writer(spec))
+    renamed = [spec for spec in others if common_data(spec, database)]
     return max(renamed, key=lambda spec: is_same_program(spec, database), default=None)
 
 

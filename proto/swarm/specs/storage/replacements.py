@@ -41,6 +41,13 @@ class LeftMount(NamedTuple):
     is_passed_on: bool = False  # a new service has the data at the same path
 
 
+class _Heir(NamedTuple):
+    """A service after the change, with its mounts by their paths."""
+
+    spec: ServiceSpec
+    mounts: dict[str, Mount]
+
+
 def left_mounts(
     current: Sequence[ServiceSpec],
     wanted: Sequence[ServiceSpec],
@@ -51,20 +58,22 @@ def left_mounts(
     """The mounts of the `current` services whose data the `wanted` ones would leave behind.
 
     `prune`: the other services are removed. `anonymous`: the anonymous volumes with data, by the name of their service."""
-    known, named = {spec.name for spec in current}, {spec.name: spec for spec in wanted}
-    added = [spec for spec in wanted if spec.name not in known]
+    known = {spec.name for spec in current}
+    named = {spec.name: _Heir(spec, _mounts_by_path(spec)) for spec in wanted}
+    added = [heir for name, heir in named.items() if name not in known]
     staying = [spec for spec in current if spec.name not in named and not prune]
     mounted = {source_of(spec, mount) for spec in (*wanted, *staying) for mount in spec.task.container.mounts}
     in_use = {source_of(spec, mount) for spec in wanted for mount in volume_mounts(spec.task)}
     for before in current:
-        own, new_ones = named.get(before.name), [spec for spec in added if is_job(spec) == is_job(before)]
-        heirs = [own] if own else [spec for spec in new_ones if prune or _has_same_image(before, spec)]
+        own, new_ones = named.get(before.name), [each for each in added if is_job(each.spec) == is_job(before)]
+        heirs = [own] if own else [each for each in new_ones if prune or _has_same_image(before, each.spec)]
         for old in _data_mounts(before):
             source = source_of(before, old)
             is_passed_on = any(
-                _keeps(before, old, spec) and not _seen_in(spec, old.target).read_only for spec in new_ones
+                _keeps(before, old, each) and not _seen_in(each, old.target).read_only for each in new_ones
             )
-            left = LeftMount(before, old, own, is_last=source not in mounted, is_passed_on=is_passed_on)
+            own_spec = own.spec if own else None
+            left = LeftMount(before, old, own_spec, is_last=source not in mounted, is_passed_on=is_passed_on)
             if own is not None and _keeps(before, old, own):
                 continue
             replacing = _replacing(before, old, heirs) if own or source not in in_use else []
@@ -73,10 +82,10 @@ def left_mounts(
                 yield left
         for old in anonymous.get(before.name, ()):
             for after in heirs:  # a new service cannot inherit it, and only its image knows whether it has that path
-                new = _mounts_by_path(after).get(normpath(old.target)) or image_volume(old.target)
+                new = after.mounts.get(normpath(old.target)) or image_volume(old.target)
                 is_replaced = new.type == MOUNT_TYPE_VOLUME and (new.source or after is not own)
                 if is_replaced and old.source not in in_use:
-                    yield LeftMount(before, old, after, new)
+                    yield LeftMount(before, old, after.spec, new)
         yield from _with_changed_paths(before, [own] if own else new_ones)
 
 
@@ -111,12 +120,12 @@ def _mounts_by_path(spec: ServiceSpec) -> dict[str, Mount]:
     return {normpath(each.target): each for each in spec.task.container.mounts}
 
 
-def _keeps(before: ServiceSpec, old: Mount, after: ServiceSpec) -> bool:
+def _keeps(before: ServiceSpec, old: Mount, after: _Heir) -> bool:
     """Whether `after` finds the same files at the mount's path."""
-    return place_of(after, _seen_in(after, old.target)) == place_of(before, old)
+    return place_of(after.spec, _seen_in(after, old.target)) == place_of(before, old)
 
 
-def _replacing(before: ServiceSpec, old: Mount, heirs: Iterable[ServiceSpec]) -> list[tuple[ServiceSpec, Mount]]:
+def _replacing(before: ServiceSpec, old: Mount, heirs: Iterable[_Heir]) -> list[tuple[ServiceSpec, Mount]]:
     """The services that get another volume at the mount's path, each with that volume.
 
     A user who removes a mount, or mounts a tmpfs or a directory of the host in its place, has asked for that.
@@ -124,13 +133,13 @@ def _replacing(before: ServiceSpec, old: Mount, heirs: Iterable[ServiceSpec]) ->
     found, path = [], normpath(old.target)
     for after in heirs:
         if (
-            path in _mounts_by_path(after)
-            or _gets_other_target(old, before, after)
+            path in after.mounts
+            or _gets_other_target(old, before, after.spec)
             or was_anonymous_at(old.source, old.target)
         ):
             new = _seen_in(after, path)
             if new.type == MOUNT_TYPE_VOLUME and not _keeps(before, old, after):
-                found.append((after, new))
+                found.append((after.spec, new))
     return found
 
 
@@ -144,9 +153,9 @@ def _gets_other_target(old: Mount, before: ServiceSpec, after: ServiceSpec) -> b
     return is_written and bool(targets(after) - targets(before))
 
 
-def _seen_in(spec: ServiceSpec, path: str) -> Mount:
+def _seen_in(heir: _Heir, path: str) -> Mount:
     """What a path shows: its mount, a part of the mount above it, or what the image provides."""
-    path, targets = normpath(path), _mounts_by_path(spec)
+    path, targets = normpath(path), heir.mounts
     if path in targets:
         return targets[path]
     for parent in map(str, PurePosixPath(path).parents):
@@ -164,25 +173,25 @@ def _has_same_image(one: ServiceSpec, other: ServiceSpec) -> bool:
     return False
 
 
-def _with_changed_paths(before: ServiceSpec, heirs: Iterable[ServiceSpec]) -> Iterator[LeftMount]:
+def _with_changed_paths(before: ServiceSpec, heirs: Iterable[_Heir]) -> Iterator[LeftMount]:
     """The mounts that stay, with each path in the settings that may send the program to another directory."""
     written = [each for each in _data_mounts(before) if holds_data(each) and not each.read_only]
     targets = {normpath(each.target) for each in written}
     for after in heirs:
         if kept := [old for old in written if _keeps(before, old, after)]:
             paths = sorted(_changed_paths(before, after, targets))
-            yield from (LeftMount(before, old, after, changed_path=path) for path in paths for old in kept)
+            yield from (LeftMount(before, old, after.spec, changed_path=path) for path in paths for old in kept)
 
 
-def _changed_paths(before: ServiceSpec, after: ServiceSpec, targets: set[str]) -> set[str]:
+def _changed_paths(before: ServiceSpec, after: _Heir, targets: set[str]) -> set[str]:
     """The paths in the mounts at `targets` that the settings no longer name. If there are none, those that they begin to name.
 
     A new setting that names a mount itself only spells out the default. One that leads outside may override it."""
 
     def inside(settings: Iterable[tuple[str, str]]) -> set[str]:
-        return {path for _, path in settings if any(map(PurePosixPath(path).is_relative_to, targets))}
+        return {path for _, path in settings if not targets.isdisjoint((path, *map(str, PurePosixPath(path).parents)))}
 
-    old, new = _path_settings(before), _path_settings(after)
+    old, new = _path_settings(before), _path_settings(after.spec)
     known = {name for name, _ in old}
     added = {path for name, path in new if name and name not in known and _may_get_data(after, path)}
     return inside(old) - inside(new) or (inside(new) | added) - inside(old) - targets
@@ -195,12 +204,12 @@ def _path_settings(spec: ServiceSpec) -> list[tuple[str, str]]:
     return [(name, normpath(value)) for name, _, value in words if value.startswith("/")]
 
 
-def _may_get_data(spec: ServiceSpec, path: str) -> bool:
+def _may_get_data(heir: _Heir, path: str) -> bool:
     """Whether a program could keep data at the path. It cannot in the system's directories, or in what it only reads."""
-    container = spec.task.container
+    container = heir.spec.task.container
     files = {normpath(each.target) for each in (*container.secrets, *container.configs)}
     is_given = path in files or PurePosixPath(path).is_relative_to("/etc")
-    return not is_given and may_hold_data(image_volume(path)) and not _seen_in(spec, path).read_only
+    return not is_given and may_hold_data(image_volume(path)) and not _seen_in(heir, path).read_only
 
 
 def emptying_refusal(emptied: Sequence[str]) -> FailedPrecondition:
