@@ -43,7 +43,7 @@ class RaftService(rpc.RaftServicer):
                 await session.changed.wait()
                 if taken := session.take():
                     for frame in frames(taken):
-                        # Not `yield`: gRPC's wrapper for it takes as long as the response itself.
+                        # Not `yield`, which would check the caller again for each response.
                         await context.write(frame)
             if reading.done():
                 reading.result()

@@ -2,6 +2,8 @@
 
 import asyncio
 import math
+from collections.abc import Callable
+from contextvars import copy_context
 from functools import lru_cache
 
 from swarm.basics.clock import TOLERANCE, Clock
@@ -38,6 +40,24 @@ def _alarm(loop: asyncio.AbstractEventLoop, second: int) -> asyncio.Event:
     rang = asyncio.Event()
     loop.call_at(second, rang.set)
     return rang
+
+
+class Alarm:
+    """Calls `ring` on the event loop when its time is up. It suits a timeout that each message renews, as it needs no task."""
+
+    def __init__(self, ring: Callable[[], object]) -> None:
+        self._ring = ring
+        self._context = copy_context()  # or the timer would keep the variables of the call that has set it
+        self._timer: asyncio.TimerHandle | None = None
+
+    def set(self, seconds: float) -> None:
+        """Rings once in `seconds`, instead of at the time that was set before."""
+        self.cancel()
+        self._timer = asyncio.get_running_loop().call_later(seconds, self._ring, context=self._context)
+
+    def cancel(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
 
 
 async def until_clock_is_set(clock: Clock) -> float:

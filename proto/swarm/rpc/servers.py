@@ -27,7 +27,7 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote
@@ -49,7 +49,8 @@ from swarm.basics.errors import (
     to_status,
 )
 from swarm.basics.names import SOCKET_GROUP
-from swarm.concurrency.timers import aligned
+from swarm.concurrency.cancellation import raise_if_cancelled
+from swarm.concurrency.task_groups import first_of
 from swarm.host.labs import give_to_owner
 from swarm.identity.authorization import Action, acts_as_user, allowed, authorize
 from swarm.identity.peers import (
@@ -65,12 +66,12 @@ from swarm.identity.peers import (
 from swarm.identity.redaction import redacted
 from swarm.rpc.bounds import check_request
 from swarm.rpc.call_priority import CallPriority
-from swarm.rpc.cancellable_stream import CancellableStream
 from swarm.rpc.certificates import ServerCertificates
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.rpc.keepalive import GAP_TIMEOUT, PATIENT_AGENT, probe_callers, wait_for_caller
 from swarm.rpc.limits import Slots
 from swarm.rpc.open_calls import OpenCalls
+from swarm.rpc.rechecks import Rechecks
 
 log = logging.getLogger(__name__)
 
@@ -203,7 +204,7 @@ class RpcServer:
             is_proxy_node,
             waits_for,
             call_priority or CallPriority(),
-            check_period,
+            Rechecks(check_period),
             request_timeout,
         )
         options = dict(_ANONYMOUS_OPTIONS if anonymous else _OPTIONS)
@@ -278,7 +279,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
     is_proxy_node: Callable[[str], bool]
     waits_for: Callable[[Peer], bool]
     call_priority: CallPriority
-    check_period: float
+    rechecks: Rechecks
     request_timeout: float
 
     def __post_init__(self) -> None:
@@ -399,7 +400,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         return request
 
     async def _requests(self, method: str, peers: tuple[Peer, ...], requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
-        """Checks a user at each request too, because the checks between responses stop if the client reads none."""
+        """Checks a user at each request too, so that none is served after the loss of a right."""
         async for request in current_call().noting_first(requests):
             await check_request(peers[-1], method, request)
             if peers[-1].is_user:
@@ -419,25 +420,43 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         return serve
 
     def _streaming(self, method: str, handler: Any) -> Any:
-        async def serve(
-            requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]
-        ) -> AsyncIterator[Any]:
+        """Wraps a stream handler that yields its responses. The stream ends when its caller loses its access."""
+
+        async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> None:
             async with _ErrorHandler(method, context), self._admitted(method, requests, context) as peers:
                 if handler.request_streaming:
                     responses = handler.stream_stream(self._requests(method, peers, requests), context)
                 else:
                     responses = handler.unary_stream(await self._request(method, peers, context), context)
-                async with contextlib.aclosing(self._while_allowed(method, peers, responses)) as checked:
-                    async for response in checked:
-                        current_call().succeeded()
-                        yield redacted(peers[-1], method, response)
+                check = partial(self._check_allowed, method, peers)
+                try:
+                    await first_of(self._send(method, peers, responses, context), self.rechecks.until_failed(check))
+                except asyncio.CancelledError:  # perhaps only a call inside the handler
+                    raise_if_cancelled()
+                    raise Unavailable("the stream was interrupted; try again") from None
 
         return serve
+
+    async def _send(
+        self,
+        method: str,
+        peers: tuple[Peer, ...],
+        responses: AsyncIterator[Any],
+        context: grpc.aio.ServicerContext[Any, Any],
+    ) -> None:
+        try:
+            async for response in responses:
+                self._check_allowed(method, peers)
+                current_call().succeeded()
+                await context.write(redacted(peers[-1], method, response))
+        finally:
+            if isinstance(responses, AsyncGenerator):
+                await responses.aclose()
 
     def _writing(self, method: str, handler: Any) -> Any:
         """Wraps a stream handler that calls `context.write` itself.
 
-        It needs no second task and no timer, so thousands can run.
+        It needs no second task and no periodic check, so thousands can run.
 
         It gets a third argument, which it must call for each message: that raises if the caller has lost its access."""
 
@@ -448,27 +467,8 @@ class _Interceptor(grpc.aio.ServerInterceptor):
 
         return serve
 
-    async def _while_allowed(
-        self, method: str, peers: tuple[Peer, ...], responses: AsyncIterator[Any]
-    ) -> AsyncGenerator[Any]:
-        """Yields `responses` until they end. Raises if a caller's certificate expires or is revoked, or if the caller
-        loses its role."""
-        async with CancellableStream(responses) as pumped:
-            while True:
-                try:
-                    async with asyncio.timeout(aligned(self.check_period)) as period:
-                        response = await anext(pumped)
-                except StopAsyncIteration:
-                    return
-                except TimeoutError:
-                    if not period.expired():
-                        raise  # the timeout came from the handler
-                    self._check_allowed(method, peers)
-                else:
-                    self._check_allowed(method, peers)
-                    yield response
-
     def _check_allowed(self, method: str, peers: tuple[Peer, ...]) -> None:
+        """Raises if a caller's certificate has expired or is revoked, or if the caller has lost its role."""
         self._check_members(peers)
         if peers[-1].session:
             check_rights_kept(peers[-1], self.with_rights(peers[-1]))
