@@ -14,8 +14,8 @@ A busy manager reads only a few messages of a stream each second. So queued mess
 """
 
 import asyncio
-import contextlib
 import logging
+import math
 import random
 from collections.abc import AsyncIterator, Callable
 from typing import Any
@@ -26,7 +26,7 @@ from swarm.basics.errors import NodeRemoved, PermissionDenied, Unavailable, from
 from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.retry import Backoff
-from swarm.concurrency.timers import aligned
+from swarm.concurrency.timers import Alarm, aligned
 from swarm.rpc.pacing import Pace
 from swarm.rpc.streams import start_call
 from swarm.v1 import dispatcher_pb2 as dispatcher
@@ -61,7 +61,8 @@ class RelayClient:
         self._rng = rng
         self._queue: asyncio.Queue[dispatcher.RelayUp] | None = None
         self._heard: set[str] = set()
-        self._heard_more = Pulse()  # at the first node, and at the last
+        self._beat = Alarm(self._send_alive)
+        self._beat_sent_at = self._beat_due_at = -math.inf  # by the event loop's clock; none is due without a stream
         self._advanced = Pulse()  # the store's index may have risen
         self._programmed: dict[str, int] = {}
         self._watermark = 0
@@ -97,8 +98,13 @@ class RelayClient:
 
     def alive(self, node_id: str) -> None:
         self._heard.add(node_id)
-        if len(self._heard) == 1 or self._has_heard_all():
-            self._heard_more.beat()
+        now, interval = asyncio.get_running_loop().time(), relay_interval(self._hub.period)
+        # Wait one interval for the other nodes, and never send twice within an interval.
+        has_heard_all = len(self._heard) >= self._hub.session_count
+        due_at = (self._beat_sent_at if has_heard_all else now) + interval
+        if due_at < self._beat_due_at:
+            self._beat_due_at = due_at
+            self._beat.set(due_at - now)
 
     def lease_requested(self, session: AgentSession, request: int) -> None:
         relayed = dispatcher.RelayLeaseRequest(node_id=session.node_id, session_id=session.session_id, request=request)
@@ -185,12 +191,15 @@ class RelayClient:
         """Sends and receives until the stream breaks. Raises Unavailable."""
         try:
             async with asyncio.TaskGroup() as group:
-                loops = self._send_alive, self._send_programmed, self._repeat_programmed, self._send_statuses
+                self._send_alive()
+                loops = self._send_programmed, self._repeat_programmed, self._send_statuses
                 senders = [group.create_task(loop()) for loop in loops]
                 reason = await self._receive(call)
                 for sender in senders:
                     sender.cancel()
         finally:
+            self._beat.cancel()
+            self._beat_due_at = -math.inf
             call.cancel()
         raise Unavailable(reason)
 
@@ -233,28 +242,19 @@ class RelayClient:
                 self._hub.leader_alive(seconds_of(message.heartbeat_period))
             case "leader_alive":
                 self._hub.leader_alive()
-                self._advanced.beat()  # no event announces an entry that changes nothing
+                if self._is_watermark_behind():  # no event announces an entry that changes nothing
+                    self._advanced.beat()
             case _:
                 pass  # a message of a newer version
 
-    async def _send_alive(self) -> None:
-        while True:
-            self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
-            self._heard.clear()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(FOLLOWER_BEAT if self._hub.session_count else aligned(LEADER_BEAT)):
-                    await self._collect_heartbeats()
-
-    async def _collect_heartbeats(self) -> None:
-        """Returns one relay interval after the next heartbeat, or when all nodes are heard, but not within an interval."""
-        interval, now = relay_interval(self._hub.period), asyncio.get_running_loop().time
-        rested_at = now() + interval
-        await self._heard_more.wait_until(lambda: self._heard)
-        await self._heard_more.wait_until(self._has_heard_all, interval)
-        await asyncio.sleep(rested_at - now())
-
-    def _has_heard_all(self) -> bool:
-        return len(self._heard) >= self._hub.session_count
+    def _send_alive(self) -> None:
+        """Sends the nodes that were heard, and plans the next heartbeat. `alive` brings that one forward."""
+        self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
+        self._heard.clear()
+        pause = FOLLOWER_BEAT if self._hub.session_count else aligned(LEADER_BEAT)
+        self._beat_sent_at = asyncio.get_running_loop().time()
+        self._beat_due_at = self._beat_sent_at + pause
+        self._beat.set(pause)
 
     async def _repeat_programmed(self) -> None:
         """Reports all sessions again while the watermark is behind.
@@ -262,7 +262,7 @@ class RelayClient:
         The leader may expect a later index of a node than the one that this manager sent it. Indexes that change nothing
         for a node count as programmed, too."""
         while True:
-            await self._advanced.wait_until(lambda: self._watermark < self._hub.catch_up())
+            await self._advanced.wait_until(self._is_watermark_behind)
             before = self._hub.catch_up()
             await asyncio.sleep(relay_interval(self._hub.period))
             if self._watermark < before:
@@ -270,6 +270,9 @@ class RelayClient:
                 for session in self._hub.sessions():
                     if session.acknowledged:
                         self.programmed(session.node_id, session.programmed(index))
+
+    def _is_watermark_behind(self) -> bool:
+        return self._watermark < self._hub.catch_up()
 
     async def _send_programmed(self) -> None:
         pace = Pace(ACK_INTERVAL)

@@ -16,6 +16,7 @@ from swarm.basics.errors import (
     ResourceExhausted,
 )
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.concurrency.timers import Alarm
 from swarm.rpc.servers import current_peer
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayServicer
@@ -115,32 +116,30 @@ class RelayServicer(DispatcherRelayServicer):
     async def _read(
         self, leader: LeaderSide, connection: RelayConnection, requests: AsyncIterator[dispatcher.RelayUp]
     ) -> None:
-        messages = aiter(requests)
+        def note_silence() -> None:
+            leader.relay_silent(connection.manager_id)
+            silent.set(SILENT_TICKS * relay_interval(leader.period))
+
+        def expect_message() -> None:
+            late.set(FOLLOWER_BEAT + BEAT_MARGIN)
+            silent.set(SILENT_TICKS * relay_interval(leader.period))
+
+        # This leader may be cut off, and Raft would not notice that during a pause of its heartbeats.
+        late, silent = Alarm(self._hub.check_leader), Alarm(note_silence)
         try:
-            while True:
-                following = asyncio.ensure_future(anext(messages))
-                # This leader may be cut off, and Raft would not notice that during a pause of its heartbeats.
-                check = asyncio.get_running_loop().call_later(FOLLOWER_BEAT + BEAT_MARGIN, self._hub.check_leader)
-                try:
-                    while True:
-                        done, _ = await asyncio.wait({following}, timeout=SILENT_TICKS * relay_interval(leader.period))
-                        if done:
-                            break
-                        leader.relay_silent(connection.manager_id)
-                    message = following.result()
-                finally:
-                    following.cancel()
-                    check.cancel()
+            expect_message()
+            async for message in requests:
                 for each in (message, *message.more):
                     self._take(leader, connection, each)
-        except StopAsyncIteration:
-            pass
+                expect_message()
         except ResourceExhausted as error:
             log.warning("the relay of manager %s ends: %s", connection.manager_id, error)
         except Exception:
             log.exception("cannot handle a message that manager %s relayed", connection.manager_id)
             raise
         finally:
+            late.cancel()
+            silent.cancel()
             connection.close()
 
     def _take(self, leader: LeaderSide, connection: RelayConnection, message: dispatcher.RelayUp) -> None:  # noqa: C901

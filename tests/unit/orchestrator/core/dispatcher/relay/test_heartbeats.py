@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import random
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import MagicMock, Mock
 
@@ -16,7 +17,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from orchestrator.core.consensus import Leadership
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.liveness import BEAT_MARGIN, FOLLOWER_BEAT, LEADER_BEAT, relay_interval
-from orchestrator.core.dispatcher.relay import client
+from orchestrator.core.dispatcher.relay import client, server
 from orchestrator.core.dispatcher.relay.server import SILENT_TICKS
 from orchestrator.core.store import Store
 from tests.unit.orchestrator.core.dispatcher.relay.test_cancelled import hub
@@ -104,3 +105,28 @@ async def test_a_follower_has_raft_check_a_leader_whose_heartbeat_is_late() -> N
     await asyncio.sleep(BEAT_MARGIN + 0.01)
     check.assert_called_once()
     await cancel_and_wait(watching)
+
+
+async def test_a_leader_notices_a_silent_follower_until_its_relay_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def requests() -> AsyncIterator[dispatcher.RelayUp]:
+        yield dispatcher.RelayUp(hello={"manager_id": "m2"})
+        for _ in range(5):
+            await asyncio.sleep(FOLLOWER_BEAT)
+            yield dispatcher.RelayUp(alive={})
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(server, "current_peer", lambda: SimpleNamespace(name="m2"))
+    own, leader = hub(), Mock(period=1.0)
+    own.check_leader = Mock()
+    serving = asyncio.ensure_future(anext(server.RelayServicer(own, lambda: leader).Relay(requests(), Mock())))
+
+    async def counts_after(seconds: float) -> tuple[int, int]:
+        await asyncio.sleep(seconds)
+        return own.check_leader.call_count, leader.relay_silent.call_count
+
+    assert await counts_after(6 * FOLLOWER_BEAT + 0.01) == (0, 0)
+    assert await counts_after(BEAT_MARGIN) == (1, 0)
+    assert await counts_after(SILENT_TICKS * INTERVAL) == (1, 1)
+    assert await counts_after(SILENT_TICKS * INTERVAL) == (1, 2)
+    await cancel_and_wait(serving)
+    assert await counts_after(10) == (1, 2)
