@@ -431,7 +431,7 @@ class RaftNode(Consensus):
             return ConsensusStatus("follower", 0, "", 0, 0, ())
         committed = self._core.history.at(self._core.commit_index)
         moved_to = self.member.address if membership.has_moved(committed, self.member) else ""
-        return replace(status_of(self._core, self._configuration, self._leadership), moved_to=moved_to)
+        return status_of(self._core, self._configuration, self._leadership, moved_to)
 
 
 def _yield_cpu() -> None:

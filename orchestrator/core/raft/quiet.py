@@ -19,6 +19,8 @@ from swarm.v1 import raft_pb2 as pb
 from orchestrator.core.raft.commands import Commands
 from orchestrator.core.raft.engine import MemberNode, RaftRole
 
+_WHOLE_SECONDS_FROM = 2.0  # seconds; a longer pause is shortened to end at a whole second of the clock
+
 
 class Quiet(Commands):
     """Pauses the heartbeats while nothing is written. Runs on the tick thread."""
@@ -40,6 +42,8 @@ class Quiet(Commands):
             self.last_response.update({node: min(when, now) for node, when in self.last_response.items()})
         is_quiet = now >= self._grown[1] + self.timings.quiet and self._all_can_pause()
         apart = self.timings.quiet * self.timings.quiet_periods
+        if apart > _WHOLE_SECONDS_FROM:  # the process wakes at each whole second anyway
+            apart = math.floor(now + apart) - now
         self.pause = max(0.0, apart - self.timings.heartbeat) if is_quiet else 0.0
         self._round = self.sequence, now
         super()._SyncObj__sendAppendEntries()

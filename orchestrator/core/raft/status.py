@@ -4,27 +4,29 @@ from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.consensus import ConsensusStatus, Leadership, Member, MemberStatus
 from orchestrator.core.raft.core import Core
-from orchestrator.core.raft.engine import MemberNode
 
 
-def status_of(core: Core, configuration: pb.RaftConfiguration, leadership: Leadership) -> ConsensusStatus:
+def status_of(
+    core: Core, configuration: pb.RaftConfiguration, leadership: Leadership, moved_to: str
+) -> ConsensusStatus:
     leader_id = leadership.leader_id
     reachable = core.in_touch()
     if leadership.is_leader:  # a stopped process keeps its connections, but does not respond
         reachable &= core.reachable()
     own_id = core.own_id
+    matched = {node.id: index for node, index in core.match_index.copy().items()} | {own_id: core.last_index}
     members = tuple(
         MemberStatus(
             member=member_of(m),
             reachable=m.node_id == own_id or m.node_id in reachable,
             leader=m.node_id == leader_id,
-            match_index=core.last_index if m.node_id == own_id else core.match_index.get(MemberNode(m.node_id), 0),
+            match_index=matched.get(m.node_id, 0),
             learner=m.learner,
         )
         for m in configuration.members
     )
     return ConsensusStatus(
-        core.role.name.lower(), core.term, leader_id, core.commit_index, core.applied_index(), members
+        core.role.name.lower(), core.term, leader_id, core.commit_index, core.applied_index(), members, moved_to
     )
 
 

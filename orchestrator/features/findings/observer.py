@@ -38,7 +38,7 @@ from orchestrator.features.findings.routes.traffic import (
 
 TRAFFIC_INTERVAL = 5.0  # seconds between two questions to the proxies
 FOLLOWER_ROUNDS = 6  # a follower asks only once in so many intervals while no service fails
-MANAGERS_INTERVAL = 2.0  # seconds between two looks at the other managers
+MANAGERS_INTERVAL = 5.0  # seconds between two looks at the other managers, which only date their loss
 SILENCE_INTERVAL = 5.0  # seconds between two rounds
 START_INTERVAL = 0.25  # seconds between two looks at the nodes after this manager has started
 FIRST_REPORTS = TRAFFIC_INTERVAL + 1.0  # seconds in which nodes that have connected report their tasks and requests

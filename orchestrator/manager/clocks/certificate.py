@@ -27,7 +27,8 @@ async def keep_valid(keys: ManagerKeys, of_agent: CertificateStore, store: Store
 
     With autolock, the manager and its agent each have a certificate."""
     while True:
-        if (cluster := store.snapshot().cluster) is not None:
+        may_be_early = keys.locked_at or keys().peer.is_premature(clock.wall())  # this reads no file
+        if may_be_early and (cluster := store.snapshot().cluster) is not None:
             for files in (keys, of_agent) if keys.locked_at else (of_agent,):
                 if needs_earlier_date(files, cluster, now := clock.wall()):
                     log.warning("this host's certificate is dated in the future, so it is replaced")
