@@ -5,7 +5,6 @@ identify the callers, but nothing verifies their signatures.
 """
 
 import asyncio
-import inspect
 from dataclasses import dataclass
 from functools import partial, partialmethod
 from types import SimpleNamespace
@@ -284,7 +283,7 @@ class Call:
             await self.done_writing()
 
     async def _serve(self, server):
-        """The product's interceptor gives every handler a stream of requests."""
+        """The product's interceptor gives every handler a stream of requests, and writes streams of responses itself."""
         if (handler := await server.handler_of(self._method.path)) is None:
             self._network.on_unknown(self._method.path)
             self.finish(StatusCode.UNIMPLEMENTED, "Method not found!")
@@ -298,11 +297,8 @@ class Call:
         try:
             if not handler.response_streaming:
                 await context.write(await handler.stream_unary(context.requests, context))
-            elif inspect.iscoroutinefunction(handler.stream_stream):
-                await handler.stream_stream(context.requests, context)
             else:
-                async for response in handler.stream_stream(context.requests, context):
-                    await context.write(response)
+                await handler.stream_stream(context.requests, context)
         except grpc.aio.AbortError as error:
             self.finish(*error.args)
         else:

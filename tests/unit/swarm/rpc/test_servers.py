@@ -1,6 +1,7 @@
 """Real TLS on loopback: who is let in, as whom, and for how long."""
 
 import asyncio
+import itertools
 import socket
 import time
 from collections.abc import AsyncIterator, Callable
@@ -24,7 +25,7 @@ from swarm.basics.errors import (
 )
 from swarm.identity.peers import Peer, Role, TlsMaterial
 from swarm.rpc import servers
-from swarm.rpc.channels import open_channel, open_enrolment_channel, open_local
+from swarm.rpc.channels import SMALL_RESPONSES, open_channel, open_enrolment_channel, open_local
 from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, is_forwarded
 from swarm.v1 import control_pb2, enrolment_pb2
 from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlServicer_to_server
@@ -81,6 +82,10 @@ class _Control(ControlServicer):
                 raise Conflict("it changed")
             if request.reference == "times out":
                 raise TimeoutError
+            if request.reference == "is interrupted":
+                raise asyncio.CancelledError  # as a call does whose channel is closed
+            while request.reference == "floods":
+                yield control_pb2.ServiceProgress(message="x" * (1 << 20))
             await asyncio.Event().wait()
         finally:
             self.stream_ended.set()
@@ -291,6 +296,18 @@ async def test_a_stream_ends_when_its_caller_is_removed(authority: TestAuthority
         await asyncio.wait_for(control.stream_ended.wait(), CALL_TIMEOUT)
 
 
+async def test_a_handler_ends_although_its_removed_caller_reads_nothing(authority: TestAuthority) -> None:
+    tls, checks = authority.node("m1"), itertools.count()
+    async with (  # the window is full long before so many checks
+        serving(lambda: tls, is_revoked=lambda _: next(checks) > 20) as (address, control),
+        open_channel(address, authority.node("m2"), "m1", SMALL_RESPONSES) as channel,
+    ):
+        call = ControlStub(channel).WatchService(control_pb2.WatchServiceRequest(reference="floods"))
+        await asyncio.wait_for(control.stream_ended.wait(), CALL_TIMEOUT)
+        with pytest.raises(grpc.aio.AioRpcError, match="no longer, a member"):
+            _ = [each async for each in call]
+
+
 async def test_a_demoted_manager_has_the_rights_of_a_worker(authority: TestAuthority) -> None:
     tls = authority.node("m1")
     demoted: set[str] = set()
@@ -319,11 +336,16 @@ async def test_a_forwarded_stream_ends_when_its_manager_is_demoted(authority: Te
         await asyncio.wait_for(control.stream_ended.wait(), CALL_TIMEOUT)
 
 
-async def test_a_timeout_inside_a_handler_ends_its_stream(authority: TestAuthority) -> None:
-    """It must not pass for the timer that checks the caller."""
+@pytest.mark.parametrize(
+    ("reference", "error"),
+    [("times out", "failed unexpectedly (TimeoutError)"), ("is interrupted", "interrupted; try again")],
+)
+async def test_a_timeout_or_cancellation_inside_a_handler_ends_its_stream(
+    authority: TestAuthority, reference: str, error: str
+) -> None:
     tls = authority.node("m1")
     async with serving(lambda: tls) as (address, _):
-        assert "failed unexpectedly (TimeoutError)" in str(await _end_of_stream(address, tls, "times out"))
+        assert error in str(await _end_of_stream(address, tls, reference))
 
 
 async def test_a_port_that_is_taken_is_named(authority: TestAuthority) -> None:
