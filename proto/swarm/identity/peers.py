@@ -254,7 +254,7 @@ class TlsFiles:
         durable.link_atomically(self.directory / "current", Path(generation.name))
         # Keep the previous generation: another process may be reading it.
         for old in self.directory.glob("generation-*"):
-            if old not in (generation, before):
+            if old.name not in (generation.name, before.name):
                 shutil.rmtree(old, ignore_errors=True)
 
     def forget_former(self) -> None:

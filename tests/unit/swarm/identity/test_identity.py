@@ -18,6 +18,16 @@ def test_files_are_written_and_read_back(tmp_path: Path) -> None:
     assert files.key.resolve().stat().st_mode & 0o777 == 0o600
 
 
+def test_files_are_written_into_a_relative_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`cert issue -o ann` deleted the files that it had just written."""
+    monkeypatch.chdir(tmp_path)
+    files = TlsFiles(Path("ann"))
+    for number in range(3):
+        files.write(b"key", b"certificate %d" % number, b"ca")
+        assert files.certificate.read_bytes() == b"certificate %d" % number
+    assert len(list(files.directory.glob("generation-*"))) == 2
+
+
 def test_a_crash_before_the_last_step_leaves_the_old_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files = TlsFiles(tmp_path)
     files.write(b"key1", b"certificate1", b"ca1")
