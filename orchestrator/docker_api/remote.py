@@ -169,8 +169,8 @@ class ManagersHere(RemoteManagers):
         self._socket, self._node = socket, node
 
     async def check(self, request: Any) -> None:
-        if not self._socket.exists():
-            state = await self._node.summary()
+        """Raises NotManager if this host has no manager. A call waits for one that is still starting."""
+        if not self._socket.exists() and not (state := await self._node.summary()).control_socket:
             raise NotManager(_WORKER if state.state == "active" else _NO_SWARM)
         await super().check(request)
 

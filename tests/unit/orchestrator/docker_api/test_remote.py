@@ -9,6 +9,7 @@ import pytest
 from swarm.basics.errors import InvalidArgument, NotFound, NotManager, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1.containers_pb2 import CreateContainerRequest
+from swarm.v1.node_pb2 import LocalState
 
 from orchestrator.client.aio import resumed
 from orchestrator.client.target import Endpoint
@@ -37,14 +38,28 @@ async def test_a_lost_manager_is_replaced_by_another_one(served: ServedApi, tmp_
 async def test_a_host_without_a_manager_says_so(tmp_path: Path) -> None:
     class Membership:
         async def GetState(self, _: object) -> object:
-            from swarm.v1.node_pb2 import LocalState
-
             return LocalState(state="active")
 
     node = LocalDaemon(Endpoint("swarmd", str(tmp_path / "swarmd.sock")))
     node.__dict__["membership"] = Membership()
     with pytest.raises(NotManager, match="is not a swarm manager"):
         await ManagersHere(tmp_path / "control.sock", node).control.GetInfo(control.GetInfoRequest())
+
+
+async def test_a_call_waits_for_a_manager_that_is_starting(served: ServedApi, tmp_path: Path) -> None:
+    """Right after a boot, `docker swarm unlock` was told that the swarm is not locked."""
+    socket = tmp_path / "starting.sock"
+
+    class Membership:
+        async def GetState(self, _: object) -> LocalState:
+            asyncio.get_running_loop().call_soon(socket.symlink_to, served.host.removeprefix("unix://"))
+            return LocalState(state="active", control_socket=str(socket))
+
+    node = LocalDaemon(Endpoint("swarmd", str(tmp_path / "swarmd.sock")))
+    node.__dict__["membership"] = Membership()
+    managers = ManagersHere(socket, node)
+    assert (await managers.control.GetInfo(control.GetInfoRequest())).cluster_id == served.api.snapshot.cluster.id
+    await managers.caller.close()
 
 
 async def test_a_broken_stream_resumes_where_it_was() -> None:
