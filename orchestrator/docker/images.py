@@ -7,7 +7,7 @@ the swarm's default registry has under this name.
 import json
 import math
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from datetime import datetime
 
 from swarm.basics.errors import NotFound
@@ -185,6 +185,8 @@ def _references(image: node.ImageInfo, default_registry: str) -> set[str]:
 
 # ----------------------------------------------------------------------------------------------------------- progress
 
+_PULL_STATUSES = "Already exists", "Pulling fs layer", "Pull complete"
+_PUSH_STATUSES = "Layer already exists", "Preparing", "Pushed"
 _BLOB = re.compile(r"Copying blob (?:sha256:)?([0-9a-f]{12})[0-9a-f]*(.*)")
 _HIDDEN_LINES = (
     *("Trying to pull", "Getting image source", "Copying config", "Writing manifest", "Storing signatures"),
@@ -202,19 +204,32 @@ def failure(sentence: str, code: int = 0) -> bytes:
     return line_of({"errorDetail": detail, "error": sentence})
 
 
-def transferred(lines: Iterable[str], *, push: bool = False) -> Iterator[Json]:
-    """Translates the node's progress lines for the layers of an image."""
-    begun, done = ("Preparing", "Pushed") if push else ("Pulling fs layer", "Pull complete")
-    for line in lines:
-        blob = _BLOB.fullmatch(line)
-        if blob is not None:
-            skipped = "skipped" in blob[2]
-            status = ("Layer already exists" if push else "Already exists") if skipped else begun
-            yield {"status": status, "progressDetail": {}, "id": blob[1]}
-            if not skipped:
-                yield {"status": done, "progressDetail": {}, "id": blob[1]}
-        elif not line.startswith(_HIDDEN_LINES):
-            yield {"status": line}
+class LayerProgress:
+    """Translates the node's progress lines for the layers of one pull or push.
+
+    Those say only when a layer begins, so the layers are complete when the whole transfer has succeeded."""
+
+    def __init__(self, *, push: bool = False) -> None:
+        self._skipped, self._begun, self._complete = _PUSH_STATUSES if push else _PULL_STATUSES
+        self._open: dict[str, None] = {}
+
+    def translate(self, line: str) -> Json | None:
+        """None for a line that Docker does not show."""
+        if (blob := _BLOB.fullmatch(line)) is None:
+            return None if line.startswith(_HIDDEN_LINES) else {"status": line}
+        if "skipped" in blob[2]:
+            self._open.pop(blob[1], None)
+            return _layer_status(blob[1], self._skipped)
+        self._open[blob[1]] = None
+        return _layer_status(blob[1], self._begun)
+
+    def completions(self) -> list[Json]:
+        """The last documents of a transfer that has succeeded."""
+        return [_layer_status(layer, self._complete) for layer in self._open]
+
+
+def _layer_status(layer: str, status: str) -> Json:
+    return {"status": status, "progressDetail": {}, "id": layer}
 
 
 def distribution(found: control.CheckImagesResponse.Image | node.ResolveImageResponse) -> Json:

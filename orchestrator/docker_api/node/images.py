@@ -18,6 +18,7 @@ from swarm.v1.image_catalog_pb2 import ImageSource, PublishImageRequest
 from orchestrator.docker.credentials import credentials_for_image
 from orchestrator.docker.images import (
     FILTERS,
+    LayerProgress,
     as_typed,
     chosen,
     failure,
@@ -28,7 +29,6 @@ from orchestrator.docker.images import (
     names_of,
     short_name,
     tagged,
-    transferred,
 )
 from orchestrator.docker.parts import Json
 from orchestrator.docker.times import moment
@@ -140,14 +140,13 @@ async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes]:
     with suppress(NotFound):
         before = (await call.node.images.Inspect(node.InspectImageRequest(reference=name))).image.id
     request = node.ImageRequest(reference=name, registry_auth=_registry_auth(call, call.query["fromImage"]))
-    repository, _, tag = name.rpartition(":")
+    repository, _, tag = name.rpartition("@" if "@" in name else ":")
     heading, begun = line_of({"status": f"Pulling from {repository or name}", "id": tag}), False
+    layers = LayerProgress()
     try:
         last = node.ImageProgress()
         async for last in call.node.images.Pull(request):
-            if not last.line:
-                continue
-            for document in transferred([last.line]):
+            if last.line and (document := layers.translate(last.line)):
                 if not begun:
                     yield heading
                 begun = True
@@ -161,6 +160,8 @@ async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes]:
         return
     if not begun:
         yield heading
+    for document in layers.completions():
+        yield line_of(document)
     if last.digest:
         yield line_of({"status": f"Digest: {last.digest}"})
     outcome = "Image is up to date" if last.image_id == before else "Downloaded newer image"
@@ -209,16 +210,15 @@ async def _pushed(call: Call, repository: str, names: list[str]) -> AsyncGenerat
     yield line_of({"status": f"The push refers to repository [{repository}]"})
     for name in names:
         request = node.ImageRequest(reference=name, registry_auth=_registry_auth(call, name), with_manifest_size=True)
-        last = node.ImageProgress()
+        last, layers = node.ImageProgress(), LayerProgress(push=True)
         try:
             async for last in call.node.images.Push(request):
-                if not last.digest:
-                    for document in transferred([last.line], push=True):
-                        yield line_of(document)
+                if not last.digest and (document := layers.translate(last.line)):
+                    yield line_of(document)
         except SwarmError as error:
             yield failure(str(error))
             return
-        for line in _push_result(name, last.digest, last.manifest_bytes):
+        for line in (*map(line_of, layers.completions()), *_push_result(name, last.digest, last.manifest_bytes)):
             yield line
 
 

@@ -7,6 +7,7 @@ from swarm.basics.clock import timestamp
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.docker.images import (
+    LayerProgress,
     as_typed,
     chosen,
     history,
@@ -14,7 +15,6 @@ from orchestrator.docker.images import (
     listed,
     short_name,
     tagged,
-    transferred,
 )
 
 WEB = node.ImageInfo(
@@ -91,17 +91,18 @@ def test_progress() -> None:
         "Trying to pull docker.io/library/web:1...",
         "Getting image source signatures",
         "Copying blob sha256:0123456789abcdef",
-        "Copying blob 0123456789ab skipped: already exists",
+        "Copying blob ba9876543210 skipped: already exists",
         "the registry has not answered yet",
         "Writing manifest to image destination",
         "sha256:" + "a" * 64,
     ]
-    assert [document["status"] for document in transferred(lines)] == [
+    layers = LayerProgress()
+    assert [document["status"] for document in filter(None, map(layers.translate, lines))] == [
         "Pulling fs layer",
-        "Pull complete",
         "Already exists",
         "the registry has not answered yet",
     ]
+    assert layers.completions() == [{"status": "Pull complete", "progressDetail": {}, "id": "0123456789ab"}]
 
 
 def test_the_time_that_inspect_prints_excludes_its_image() -> None:
