@@ -70,7 +70,7 @@ from tests.bench.ours import Ours, Released, usable
 from tests.bench.reporting import report, say
 from tests.bench.scale import comparison
 from tests.bench.scale import table as scale
-from tests.bench.scenarios import NETWORK, SETTLING, Figures, create, on_overlay, plan
+from tests.bench.scenarios import NETWORK, Figures, create, on_overlay, plan
 from tests.bench.subject import Missed, Subject
 from tests.support.releases import RELEASES
 
@@ -277,10 +277,13 @@ def compare(options: argparse.Namespace) -> None:
             rounds(plan(sizes, NETWORK))
             for subject in subjects:
                 subject.create("memory", 10)
-                time.sleep(SETTLING)
+            time.sleep(idle.SETTLING)
+            for subject in subjects:
                 memory[subject.name] = (idle.memory(subject.daemons()), subject.monitor_memory())
+            for _, subject in product(range(options.runs), subjects):
                 for figure, value in idle.measure(subject.daemons()).items():
                     times[figure, subject.name].append(value)
+            for subject in subjects:
                 subject.remove("memory")
         unused = ours.api_memory()
         if options.streams:

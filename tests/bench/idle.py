@@ -24,7 +24,7 @@ from tests.support.lab import TestLab, isolate, lab_name
 
 PERIOD = 20.0  # seconds
 WRITING_PERIOD = 300.0  # seconds; the disk probe writes once in this time
-SETTLING = 70.0  # seconds until the last changes are on the disks; Linux delays them
+SETTLING = 70.0  # seconds until new tasks are no longer watched, and Linux has written the last changes to the disks
 _SECTORS_WRITTEN, _SECTOR = 6, 512  # a column of a block device's `stat`, and its unit
 # A mapping in /proc/PID/smaps: its first and last address, and its resident KiB.
 _MAPPING = re.compile(r"^([0-9a-f]+)-([0-9a-f]+) .*?^Rss: +(\d+)", re.MULTILINE | re.DOTALL)

@@ -18,7 +18,7 @@ from tests.bench.gaps import scenarios
 from tests.bench.gaps.swarms import DockersSwarm, OurSwarm, Swarm
 from tests.bench.ours import usable
 from tests.bench.reporting import report, say
-from tests.bench.scenarios import NETWORK, SETTLING, Figures, lost_host, lost_leader
+from tests.bench.scenarios import NETWORK, Figures, lost_host, lost_leader
 from tests.bench.subject import Missed, wait
 from tests.support.lab import CommandFailed
 
@@ -31,7 +31,7 @@ class Part(NamedTuple):
 
 def _idle(swarm: Swarm) -> Figures:
     swarm.create("idle", scenarios.REPLICAS)
-    time.sleep(SETTLING)
+    time.sleep(idle.SETTLING)
     figures = idle.measure(swarm.daemons())
     swarm.remove("idle")
     wait(lambda: swarm.containers() == 0, f"{swarm.name}: no container left")
