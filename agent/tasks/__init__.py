@@ -4,7 +4,7 @@ Begin with `machine`, which has the lifecycle of one task. Then read `worker`, w
 
 * `machine` decides, from the events and with the commands of `events`. It is pure.
 * `worker` carries out the commands for one task, and `supervisor` keeps one worker for each assigned task.
-* `failures` gives the errors of a worker's jobs their causes.
+* `failures` turns the errors of a worker's jobs into events.
 * `restarts` starts a crashed task again while no leader is reachable.
 * `readiness` waits until a task can take requests; `ports` decides which ports it must open, and `route_checks`
   compares its responses with the old task's.
@@ -16,7 +16,7 @@ Begin with `machine`, which has the lifecycle of one task. Then read `worker`, w
 * `data_reports` puts what `writes`, `snapshots`, `data` and `anonymous` find out into a task's status.
 * `data` finds out what the new version of a database does to its data.
 * `anonymous` keeps what a task writes to anonymous volumes, and `inheritance` gives them to the next task of its slot.
-* `team_limits` keeps the size limits of teams on their volumes, and reports which limits their services have met.
+* `team_limits` applies the teams' size limits to volumes, and reports which limits their services have reached.
 * `views`: how a task appears to the node's clients and in the archive of logs.
 * `records`: what a restarted agent must know. `host`: the dependencies.
 

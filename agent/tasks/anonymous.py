@@ -1,13 +1,14 @@
 """Keeps what a task writes to its anonymous volumes, such as a `VOLUME` of its image.
 
-Such a volume begins as `anonymous.TASK.N`, which is removed with the task. When it has data, it gets a lasting name. A rename
-does not disturb the container's mount. From then on it is like a named volume, and the task's status names it. The status also
-says whether the data was written before or after the task was ready. With that, the managers decide whether the slot's next
-task gets the name (`Task.inherited`), and mounts that volume in place of a new one.
+A new volume is named `anonymous.TASK.N`, and is removed with the task. When the volume has data, the node gives it a
+lasting name. A rename does not disturb the container's mount. From then on the volume behaves like a named one, and the
+task's status lists it. The status also says whether the data was written before or after the task was ready. The
+managers use that to decide whether the slot's next task inherits the volume (`Task.inherited`) in place of a new one.
 
-If the image ships files at the path, each task gets those. Then a written volume is set aside when its task has stopped.
+If the image has files at the path, each task starts with those files. The node then sets a written volume aside under
+another name when its task has stopped.
 
-All names follow from the task and the path. So a look can be repeated at any time, also after a power cut.
+All names follow from the task and the path. So the node can repeat a scan at any time, also after a power cut.
 """
 
 import asyncio
@@ -52,7 +53,7 @@ AT_START, OF_REPLICAS, LASTING = (
 
 @dataclass(frozen=True)
 class TaskFacts:
-    """What a look must know of the task at that moment."""
+    """The current facts about a task that a scan of its volumes needs."""
 
     task: types.Task
     spec: types.ServiceSpec | None
@@ -63,7 +64,7 @@ class TaskFacts:
 
 @dataclass(frozen=True)
 class _Own:
-    """A volume that would be removed with its task."""
+    """An anonymous volume that is removed with its task, unless it gets a lasting name."""
 
     name: str
     has_image_files: bool
@@ -71,7 +72,7 @@ class _Own:
 
 
 class AnonymousVolumes:
-    """Looks at the anonymous volumes of one task."""
+    """Scans the anonymous volumes of one task for written data, and renames those that must outlive the task."""
 
     def __init__(self, container: Container, backends: Backends, facts: Callable[[], TaskFacts]) -> None:
         self._container, self._backends, self._store, self._facts = container, backends, backends.volumes, facts
@@ -84,7 +85,9 @@ class AnonymousVolumes:
         self._has_news = asyncio.Event()
 
     def recall(self, status: types.TaskStatus) -> None:
-        """Takes over what an earlier agent process has found. If that missed when the task was ready, all writes count."""
+        """Restores what an earlier agent process recorded in `status`.
+
+        If that process missed when the task became ready, no write is attributed to the task's start."""
         for each in status.anonymous_volumes:
             self._known.setdefault(each.target, deepcopy(each))
             if each.name:
@@ -96,6 +99,7 @@ class AnonymousVolumes:
             self._was_interchangeable = OF_REPLICAS in self._settled.values()
 
     def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
+        """Returns a copy of the status that lists the task's anonymous volumes."""
         status = deepcopy(status)
         del status.anonymous_volumes[:]
         status.anonymous_volumes.extend(sorted(self._known.values(), key=lambda each: (not each.name, each.target)))
@@ -103,26 +107,28 @@ class AnonymousVolumes:
 
     @property
     def awaits_readiness(self) -> bool:
-        """Whether it must still learn when the task is ready."""
+        """Whether the time at which the task became ready is still unknown, and still matters for a volume."""
         return self._ready_time is None and any(map(self._may_change, self._known))
 
     def note_readiness(self, *, is_ready: bool) -> None:
-        """Notes that the task has just opened a port or passed its check. Otherwise it has neither, and all writes count."""
+        """Records that the task has just opened a port or passed its check.
+
+        If `is_ready` is false, the task did neither in time. Then no write is attributed to the task's start."""
         self._ready_time = file_time() if is_ready else 0.0
         self.wake()
 
     def wake(self) -> None:
-        """Makes `watch` look again, because the `TaskFacts` have changed."""
+        """Makes `watch` scan the volumes again, because the `TaskFacts` have changed."""
         self._has_news.set()
 
     def note_write(self, target: str) -> bool:
-        """Makes `watch` look again. Returns whether further writes to this volume are of no interest."""
+        """Makes `watch` scan the volumes again. Returns whether the caller may stop reporting writes to `target`."""
         self.wake()
         target = normpath(target)
         return target in self._known and (not self._may_change(target) or self._settled.get(target) == OF_REPLICAS)
 
     async def watch(self) -> AsyncIterator[None]:
-        """Yields after each look, until all volumes have data that always passes on."""
+        """Scans the volumes repeatedly, and yields after each scan. Ends when no write can change the result."""
         pause, clock = FIRST_PAUSE, self._backends.clock
         while True:
             self._has_news.clear()
@@ -142,7 +148,9 @@ class AnonymousVolumes:
             pause = FIRST_PAUSE if self._has_news.is_set() else min(1.5 * pause, LONGEST_PAUSE)
 
     async def look(self, *, has_stopped: bool = False) -> None:
-        """Keeps the volumes that have data. Raises OSError, SwarmError."""
+        """Scans the volumes once, and renames those with data so that they outlive the task.
+
+        Raises OSError, SwarmError."""
         async with self._looking:
             facts = self._facts()
             if facts.spec is None or not keeps_anonymous_volumes(facts.spec):
@@ -163,12 +171,15 @@ class AnonymousVolumes:
             self._was_interchangeable = facts.task.is_interchangeable
 
     def _may_change(self, target: str) -> bool:
-        """Whether a look at the running task's volume may still find something new."""
+        """Whether another scan of the running task's volume at `target` may find something new."""
         known = self._known[target]
         return not (known.has_image_files or known.is_unused) and self._settled.get(target) != LASTING
 
     async def _find_own(self, task_id: str) -> dict[str, _Own]:
-        """Reads labels, which outlast a power cut. Volumes of earlier releases have none; the image gives their targets."""
+        """The anonymous volumes that would be removed with the task, by mount target.
+
+        The targets come from the volumes' labels, which survive a power cut. Volumes of earlier releases have no
+        labels, so the container's spec and image give their targets."""
         store, prefix = self._store, settings.anonymous_volume(task_id, "")
         names = {name for name in (*store.used_by(task_id), *store.anonymous_of(task_id)) if name.startswith(prefix)}
         labelled = {name: labels for name in names if TARGET_LABEL in (labels := store.labels(name))}
@@ -202,9 +213,10 @@ class AnonymousVolumes:
         return (each for each in files if is_data_file(f"{target}/{each.path}", is_database=facts.is_database))
 
     async def _judge(self, facts: TaskFacts, volume: AnonymousVolume) -> None:
-        """Finds out when the data of a named volume was written.
+        """Sets `volume.writes`, which says whether the task wrote the data during its start or afterwards.
 
-        Until it is known whether a task has a port, its writes count for the time being."""
+        A task without a check or an expected port may never signal readiness. Until that is known, its writes are
+        provisionally reported as made after the start."""
         store, task, name, target, since = self._store, facts.task, volume.name, volume.target, self._ready_time
 
         def has_file(is_wanted: Callable[[FoundFile], bool]) -> bool:
@@ -246,7 +258,7 @@ class AnonymousVolumes:
             await store.provide(task.id, types.VolumeSpec(name=name), None, is_new=False)
 
     def _renamed(self, task: types.Task) -> list[str]:
-        """The targets of the slot's lasting volumes on this node."""
+        """The mount targets of the slot's anonymous volumes that already have a lasting name on this node."""
         names = (path.name for path in self._backends.directories.volumes.glob("*.anonymous-*"))
         return [self._store.labels(name).get(TARGET_LABEL, "") for name in names if belongs_to(task, name)]
 
@@ -275,9 +287,10 @@ class AnonymousVolumes:
 
 
 def _is_newer(file: FoundFile, moment: float) -> bool:
-    """Whether the file was written after that moment.
+    """Whether the file was written after `moment`.
 
-    A new owner is no write. A file that was renamed, or copied with its date, changes its directory."""
+    A change of the owner is not a write. A file that was renamed, or copied with its date, is detected by the
+    modification time of its directory."""
     return file.status.st_ctime > moment and max(file.status.st_mtime, file.directory.st_mtime) > moment
 
 

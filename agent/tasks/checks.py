@@ -1,4 +1,4 @@
-"""Watches the health and the readiness of one task, and says how long its start may take. `readiness` does the waiting."""
+"""Watches the health and the readiness of one task, and computes its start timeout. `readiness` does the waiting."""
 
 from collections.abc import Callable
 from functools import partial
@@ -22,7 +22,7 @@ from agent.tasks.route_checks import RouteChecks
 
 
 class CheckedTask(Protocol):
-    """What the checks read of their worker."""
+    """The attributes of a task's worker that `TaskChecks` reads."""
 
     task: types.Task
     spec: types.ServiceSpec | None
@@ -37,7 +37,7 @@ class CheckedTask(Protocol):
 
 
 class TaskNetwork(Protocol):
-    """What the checks must know of the node's assignments."""
+    """The ports and addresses that `TaskChecks` looks up in the node's assignments."""
 
     def ports_of(self, task: types.Task) -> ExpectedPorts: ...
 
@@ -45,7 +45,9 @@ class TaskNetwork(Protocol):
 
 
 class TaskChecks:
-    """`last_write` says when the task last wrote data. It and `started_at` go by the monotonic clock."""
+    """Runs the health check and the readiness checks of one task.
+
+    `last_write` returns when the task last wrote data. That time and `started_at` use the monotonic clock."""
 
     def __init__(
         self, worker: CheckedTask, host: TaskHost, network: TaskNetwork, last_write: Callable[[], float]
@@ -69,7 +71,7 @@ class TaskChecks:
     async def watch_health(
         self, check: settings.HealthCheck, post: Callable[[events.Event], None], *, known_healthy: bool
     ) -> None:
-        """Probes until the container is unhealthy."""
+        """Runs the health check repeatedly and posts each change, until the container is unhealthy."""
         worker = self._worker
         monitor = worker.container.health_monitor(check, known_healthy=known_healthy)
         while True:
@@ -143,7 +145,7 @@ class TaskChecks:
         return self._is_starting and has_no_start_timeout(self._worker.task) and not is_set
 
     def _is_converting(self) -> bool:
-        """Whether a new version may still be working on its files, so that its health check cannot pass yet."""
+        """Whether a new version may still be converting its data files, so that its health check cannot pass yet."""
         now, written_at = self._clock.monotonic(), self._last_write()
         has_time = not is_late(self._start_timeout, now - self.started_at, now - written_at)
         return self._may_convert or (self._is_starting and written_at > -inf and has_time)

@@ -1,6 +1,6 @@
 """Finds running tasks that do not listen where their routes or published ports lead.
 
-The node's description has only these tasks, so healthy ones cost the managers nothing. The managers decide what is a
+The node reports only these tasks, so healthy tasks cost the managers nothing. The managers decide what is a
 problem: only they know that a task of an earlier revision is reached at another port.
 """
 
@@ -27,7 +27,9 @@ _MAY_FORWARD = {"NET_ADMIN", "ALL"}  # with these capabilities, a task can serve
 
 @dataclass(frozen=True)
 class ExpectedPorts:
-    """Where clients connect to a task. Proxies use `address`."""
+    """The ports on which a task should listen: those of its routes, and the targets of its published ports.
+
+    `address` is the task's address on the ingress network, to which proxies connect."""
 
     address: str
     routed: frozenset[int]
@@ -87,7 +89,7 @@ class ClosedPorts:
             await sleep_about(max(INTERVAL, INTERVAL_PER_TASK * checked))
 
     async def check(self) -> int:
-        """Checks the ports once, and updates `reports`. Returns how many tasks it has looked at."""
+        """Checks the ports once, and updates `reports`. Returns the number of tasks that were checked."""
         pids, now = self.pids(), self.clock.wall()
         expected = {task_id: ports for task_id, ports in self._expected_ports() if task_id in pids}
         closed = await asyncio.to_thread(self._closed, expected, pids) if expected else {}

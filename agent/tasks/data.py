@@ -1,14 +1,17 @@
-"""Finds out what the new version of a database or an undeclared service does to its data.
+"""Finds out what the new version of a service does to its data.
 
-A new version that exits has left its files *unchanged*, or they are *restored* from the snapshot, or they stay *changed*. The
-node settles this before it reports the exit, so the managers only read the result, and a new leader has nothing to continue.
+This applies to databases and to undeclared services. An undeclared service has data, but is not known to be either a
+database or an application.
 
-A snapshot returns only if the task cannot have confirmed a write: no data left its network namespace, no user entered it, and
-no other container had its volumes. Some of this evidence is in memory. So after a restart of the agent or the host, the files
-count as changed, and stay as they are.
+When a new version exits, its files are *unchanged*, *restored* from the snapshot, or stay *changed*. The node decides
+this before it reports the exit. So the managers only read the result, and a new leader has nothing to continue.
 
-An undeclared service may also roll back if it has only added files. Another service of its release may be the one that fails,
-so the node looks at the files again and again while the task runs.
+The node restores a snapshot only if the task cannot have confirmed a write to a client. That means that no data left
+its network namespace, no user entered it, and no other container had its volumes. Some of this evidence is only in
+memory. So after a restart of the agent or the host, the node reports the files as changed, and leaves them as they are.
+
+An undeclared service may also roll back if it has only added files. Another service of its release may be the one that
+fails, so the node compares the files repeatedly while the task runs.
 """
 
 import asyncio
@@ -46,7 +49,8 @@ type _Place = tuple[Path, str]  # a path of the host, and the target by which it
 
 
 class DataUpgrade:
-    """Finds out what one task does to its data."""
+    """Snapshots the data of one task before a new version starts, and later finds out whether that version changed
+    it."""
 
     def __init__(self, task: types.Task, container: Container, backends: Backends) -> None:
         self._task, self._container, self._backends, self._store = task, container, backends, backends.volumes
@@ -80,7 +84,9 @@ class DataUpgrade:
         return self._task.upgrade.is_undeclared
 
     def _volumes(self, written: Iterable[str]) -> list[str]:
-        """The volumes in which earlier tasks may have left data: the named ones of `written`, and those that it inherits."""
+        """The volumes in which earlier tasks may have left data.
+
+        These are the named volumes in `written`, and the anonymous volumes that the task inherits."""
         named = (name for name in written if not name.startswith("anonymous."))
         return sorted({*named, *inherited_volumes(self._task, self._store)})
 
@@ -117,12 +123,12 @@ class DataUpgrade:
         if names and list(self._snapshots) == names and is_closed:
             self._namespace = first.paths.network_namespace  # otherwise clients may come through a Unix socket
         if not self._may_have_run:
-            with suppress(OSError, SwarmError):  # then the files count as changed
+            with suppress(OSError, SwarmError):  # then the files are reported as changed
                 await self._record_files(names, main.spec.container)
         self._may_have_run = self._has_begun = True
 
     async def _record_files(self, names: Iterable[str], container: types.ContainerSpec) -> None:
-        """Notes how the files are before the task starts. Raises OSError, SwarmError."""
+        """Records fingerprints of the data files before the task starts. Raises OSError, SwarmError."""
         binds = data_directories(container, is_database=not self._is_undeclared)
         # Unless it is a cache, a volume holds data wherever it is mounted.
         caches = {each.source: each.target for each in container.mounts if is_cache_path(each.target)}
@@ -169,7 +175,7 @@ class DataUpgrade:
             self._snapshots = snapshots
 
     async def look_for_additions(self) -> None:
-        """Finds out whether the task has still only added files. Once it has done more, the answer stays."""
+        """Checks whether the task has only added files so far. After any other change, the answer stays no."""
         earlier, has_only_added = self._earlier, False
         if earlier is not None:
             with suppress(OSError, SwarmError):
@@ -182,7 +188,10 @@ class DataUpgrade:
         self._has_only_added = self._earlier is not None
 
     async def watch_additions(self) -> None:
-        """Returns when a running task can no longer be said to have only added files."""
+        """Checks repeatedly that the running task has only added files.
+
+        Returns when the task has made another change, or after ADDITIONS_WATCH seconds. The status then no longer says
+        that it has only added files."""
         clock = self._backends.clock
         began, took = clock.monotonic(), 0.0
         while self._earlier is not None and (age := clock.monotonic() - began) < ADDITIONS_WATCH:
@@ -193,7 +202,9 @@ class DataUpgrade:
         self._earlier, self._has_only_added = None, False
 
     def looks_at_files(self, status: types.TaskStatus) -> bool:
-        """Whether `conclude` has work to do, which may take long. `status` is the final one if the task has exited."""
+        """Whether `conclude` will compare the files, which may take long.
+
+        If the task has exited, `status` must be its final status."""
         has_exited = status.state in (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED)
         is_early = has_exited and seconds_of(status.at) <= seconds_of(status.running_since) + EARLY
         has_evidence = bool(self._before) or self._earlier is not None
@@ -250,7 +261,9 @@ class DataUpgrade:
 
 
 async def _survey(places: Iterable[_Place]) -> tuple[dict[Path, str], dict[_Place, Inventory]]:
-    """The fingerprints and the inventories. It lists each place only once, because the service is down meanwhile."""
+    """Returns the fingerprint and the file inventory of each path.
+
+    Each path is listed only once, because the service is down meanwhile."""
     from agent.volumes.upgrades import fingerprint_and_inventory  # most hosts never need it
 
     fingerprints, inventories = {}, {}
@@ -266,6 +279,6 @@ async def _fingerprints(paths: Iterable[Path], known: Mapping[Path, str]) -> dic
 
 
 def examining(status: types.TaskStatus) -> Report:
-    """The report of a task that has exited, until its `DataUpgrade` has concluded."""
+    """The report for a task that has exited, while the node still checks whether the task changed its files."""
     message = "exited; its node checks its files"
     return Report(status.state, message, health=types.HEALTH_STATE_UNHEALTHY, cause=types.TASK_CAUSE_NOT_READY)

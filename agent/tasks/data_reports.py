@@ -1,6 +1,6 @@
 """Puts what the node knows of one task's data into that task's status.
 
-Four modules find it out: `writes`, `anonymous`, `snapshots` and `data`. This one calls them in the right order, before the
+The facts come from `writes`, `anonymous`, `snapshots` and `data`. This module calls them in the right order, before the
 task starts, while it runs and when it has ended. The worker says when those moments have come, and sends the status.
 """
 
@@ -27,7 +27,7 @@ from agent.tasks.writes import TaskWrites
 
 
 class ReportedTask(Protocol):
-    """What the reports need of their worker."""
+    """The parts of a task's worker that `DataReports` uses."""
 
     task: types.Task
     spec: types.ServiceSpec | None
@@ -43,7 +43,7 @@ class ReportedTask(Protocol):
 
 
 class DataReports:
-    """The reports about the data of one task."""
+    """Adds to one task's status what the task has written, and which snapshots and anonymous volumes it has."""
 
     def __init__(
         self, worker: ReportedTask, host: TaskHost, post: Callable[[Event], None], readiness: Callable[[], Readiness]
@@ -56,7 +56,7 @@ class DataReports:
 
     @property
     def has_upgrade(self) -> bool:
-        """Whether the node must find out what a new version does to its data."""
+        """Whether the node must find out what the task's new version does to the service's data."""
         return self._upgrade is not None
 
     @property
@@ -65,7 +65,7 @@ class DataReports:
         return self._writes.last_write
 
     def begin(self) -> None:
-        """Takes over what an earlier agent process has found. Call this before the worker's first event."""
+        """Restores what an earlier agent process recorded about the data. Call this before the worker's first event."""
         worker = self._worker
         for status in (worker.status, worker.task.status):  # a power cut may have left an older record
             self._writes.recall(status)
@@ -76,12 +76,12 @@ class DataReports:
                 self._upgrade.resume(worker.spec, worker.status)
 
     def note_assignment(self, task: types.Task) -> None:
-        """Call this before `task` replaces the worker's task."""
+        """Rescans the anonymous volumes if `is_interchangeable` changes. Call this before the worker stores `task`."""
         if task.is_interchangeable != self._worker.task.is_interchangeable:
             self._anonymous.wake()
 
     def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
-        """The status with all that is known of the data by now."""
+        """Returns a copy of the status with all current facts about the task's data."""
         status = self._snapshots.added_to(self._anonymous.added_to(self._writes.added_to(status)))
         return status if self._upgrade is None else self._upgrade.added_to(status)
 
@@ -102,18 +102,19 @@ class DataReports:
     # -------------------------------------------------------------------------------------------- before the start
 
     async def watch_writes(self, launch: TaskLaunch) -> None:
-        """Call this when a step or the container has been created, and before it starts."""
+        """Starts to watch for writes. Call this between the creation and the start of a step or the container."""
         await self._writes.begin(launch)
 
     async def take_snapshots(self, main: TaskLaunch, first: TaskLaunch, wait_for_turn: Turn) -> None:
-        """Takes the snapshots and fingerprints that the managers ask for, and waits for the task's turn.
+        """Takes the snapshots and fingerprints that the managers ask for, and waits until the old task has stopped.
 
-        Call this when `first`, a step or `main`, has been created. Raises SwarmError."""
+        `first` is the container that runs next: a `pre_start` step, or `main`. Call this when it has been created.
+        Raises SwarmError."""
         await self._snapshots.take(self._worker.task, main.spec, wait_for_turn)
         await (self._upgrade.begin(main, first, wait_for_turn) if self._upgrade else wait_for_turn())
 
     async def find_anonymous_volumes(self, launch: TaskLaunch) -> None:
-        """The managers must know them before the task has run."""
+        """Finds the task's anonymous volumes, because the managers must know them before the task runs."""
         if launch.anonymous.labels or self._worker.task.inherited:
             await self._anonymous.look()
 
@@ -130,16 +131,18 @@ class DataReports:
         )
 
     async def look_for_additions(self) -> None:
-        """Call this before the task is reported as running, because a release may decide at once."""
+        """Checks whether a new version has only added files.
+
+        Call this before the task is reported as running, because the managers may decide on a rollback at once."""
         if self._upgrade is not None:
             await self._upgrade.look_for_additions()
 
     def note_ports(self) -> None:
-        """Call this when the status has other open ports. They may show that the task is a database."""
+        """Re-evaluates the task's writes. Call this when its open ports change: they may show that it is a database."""
         self._writes.review()
 
     def note_restart(self) -> None:
-        """Call this when the container has exited, and will start again."""
+        """Prepares a new watch for writes. Call this when the container has exited, and will start again."""
         self._writes.restart()
 
     async def _record_writes(self) -> None:
@@ -188,7 +191,7 @@ class DataReports:
     # ----------------------------------------------------------------------------------------------- after its end
 
     async def settle(self, final: types.TaskStatus) -> None:
-        """Looks at the data a last time, and sets `final.data`. Call this before `final` becomes the worker's status."""
+        """Checks the data a last time, and sets `final.data`. Call this before `final` becomes the worker's status."""
         worker = self._worker
         if self._upgrade is not None:
             if self._upgrade.looks_at_files(final):  # meanwhile it must not outlive its monitor period

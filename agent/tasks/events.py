@@ -67,12 +67,12 @@ class Unassigned:
 
 @dataclass(frozen=True)
 class PrepareProgress:
-    """Progress of the preparation, for example "preparing image". `delay` says what delays it, if anything."""
+    """The preparation has reached a step, such as "preparing image". `delay` says what delays it, if anything."""
 
     message: str
     delay: str = ""
     urgent: bool = False  # see `Report`
-    state: types.TaskState.ValueType = types.TASK_STATE_PREPARING  # READY while steps wait for the task's turn
+    state: types.TaskState.ValueType = types.TASK_STATE_PREPARING  # READY while steps wait for the old task to stop
     cause: types.TaskCause.ValueType = types.TASK_CAUSE_UNSPECIFIED
 
 
@@ -114,7 +114,7 @@ class Exited:
 
 @dataclass(frozen=True)
 class NotRestarted:
-    """A leader is reachable, so the managers replace the task."""
+    """The node did not restart the task in place, because a leader is reachable and will replace the task."""
 
 
 @dataclass(frozen=True)
@@ -130,7 +130,7 @@ class BecameUnhealthy:
 @dataclass(frozen=True)
 class BecameReady:
     is_checked: bool = False  # by a readiness check
-    remark: str = ""  # it counts as running despite this
+    remark: str = ""  # a problem that does not keep the task from being reported as running
     is_opening: bool = False  # its first deployment still waits for its ports
     is_route_closed: bool = False  # that wait is over, and `remark` is about the port of a route
 
@@ -284,7 +284,7 @@ Command = (
 
 
 def folded(commands: Iterable[Command]) -> Iterator[Command | tuple[Report, ...]]:
-    """Merges consecutive reports into one tuple, because only the last status is sent."""
+    """Yields the commands, with consecutive reports grouped into one tuple, because only the last status is sent."""
     reports: list[Report] = []
     for command in commands:
         if isinstance(command, Report):

@@ -1,4 +1,7 @@
-"""Turns the error of a task's job into an event for its machine. The class of the error gives the cause."""
+"""Turns the error of a worker's background job into an event for the task's state machine.
+
+The class of the error determines the cause in the task's status.
+"""
 
 import logging
 from collections.abc import Awaitable, Callable
@@ -59,7 +62,7 @@ def unhealthy(error: SwarmError) -> events.Event:
 
 
 def lost(error: SwarmError) -> events.Event:
-    """The event for a crash of the job that waits for the container's exit, or stops it.
+    """The event for a crash of the job that waits for the container's exit, or that stops the container.
 
-    The container counts as exited; the clean-up kills it if it still runs."""
+    The event says that the container has exited. If it still runs, the clean-up kills it."""
     return events.Exited(-1, str(error), by_host=True)

@@ -53,9 +53,10 @@ async def provide(
     objects: NamedObjects,
     masked: Iterable[types.FileReference],
 ) -> None:
-    """Writes the files into `directory`, named 0, 1, 2 … in the order of `files_of`, and the masks of all secrets in `masked`.
+    """Writes the container's secrets and configs into `directory`, named 0, 1, 2 … in the order of `files_of`.
 
-    Raises Unavailable if content did not arrive, InvalidArgument for a bad placeholder or variable, or ResourceExhausted."""
+    Also stores the masks that hide the secrets in `masked` from the task's output. Raises Unavailable if content did
+    not arrive, InvalidArgument for a bad placeholder or variable, or ResourceExhausted."""
     contents, variables, command = await _contents(container, values, objects)
     files = [_File(reference, content) for (_, reference), content in zip(files_of(container), contents, strict=True)]
     secrets = [_File(used, (await objects.get(types.Secret, used.id, TIMEOUT)).spec.data) for used in masked]

@@ -33,7 +33,9 @@ class TaskCounters:
         self.oom_kills: Counter[ServiceKey] = Counter()
 
     def drop_unused(self, present: Container[ServiceKey]) -> None:
-        """Drops the series of services without a task on this node. Each rehearsal has services with new names."""
+        """Drops the counters of services without a task on this node.
+
+        They would otherwise accumulate, because each rehearsal of a release creates services with new names."""
         for counter in (self.failed_probes, self.oom_kills):
             for service in [each for each in counter if each not in present]:
                 del counter[service]
@@ -51,7 +53,7 @@ class NetworkGate(Protocol):
 
 class StatusSink(Protocol):
     def status(self, task_id: str, status: types.TaskStatus, *, urgent: bool) -> None:
-        """Takes a status that is already on disk."""
+        """Sends a status to the managers. `urgent` skips the batch delay."""
         ...
 
     async def confirmed(self, task_id: str, timeout: float) -> bool:
@@ -62,7 +64,7 @@ class StatusSink(Protocol):
 
 
 class TaskLeases(Protocol):
-    """The leases that the tasks of singletons wait for. See `agent.volumes.leases`."""
+    """The leases that a task needs before it starts, if it must never run twice. See `agent.volumes.leases`."""
 
     async def wait_for_task(self, task_id: str) -> None: ...
 

@@ -1,7 +1,7 @@
-"""Decides which earlier volumes a task mounts in place of new anonymous ones.
+"""Decides which volumes of earlier tasks a task mounts in place of new anonymous volumes.
 
-The managers name them in `Task.inherited`. After a rollback, these may be volumes that were set aside. If their names are not
-those of the task's slot, they get new ones. `anonymous` takes over from there.
+The managers list these volumes in `Task.inherited`. After a rollback, the list may have volumes that were set aside
+under other names. This module renames those for the task's slot. `anonymous` watches the volumes afterwards.
 """
 
 from collections.abc import Iterable, Iterator
@@ -27,14 +27,14 @@ TAKEN_BACK_LABEL = "swarm.taken-back"  # it began with files of the image, and a
 
 @dataclass
 class AnonymousChoice:
-    """The anonymous volumes of a container that is being created. Both are keyed by the name `anonymous.TASK.N`."""
+    """The anonymous volumes chosen for a new container. Both fields are keyed by the name `anonymous.TASK.N`."""
 
     names: dict[str, str] = field(default_factory=dict)  # the lasting volumes that replace new ones
     labels: dict[str, dict[str, str]] = field(default_factory=dict)  # of the new ones
 
 
 async def take_back(task: types.Task, volumes: Iterable[settings.VolumeMount], store: VolumeStore) -> None:
-    """Gives the inherited volumes that were set aside the names that `choose` looks for. Raises SwarmError."""
+    """Renames the inherited volumes that were set aside, so that `choose` finds them. Raises SwarmError."""
     inherited = inherited_by(task)
     for volume in may_last(task.id, volumes):
         target = normpath(volume.target)
@@ -58,7 +58,9 @@ async def take_back(task: types.Task, volumes: Iterable[settings.VolumeMount], s
 def choose(
     task: types.Task, volumes: Iterable[settings.VolumeMount], rootfs: Path, store: VolumeStore
 ) -> AnonymousChoice:
-    """Decides which volumes the container continues with. Steps and restarts of a task get the same ones. Reads files."""
+    """Decides for each anonymous mount whether the container reuses an earlier volume or gets a new one.
+
+    The `pre_start` steps and the restarts of a task get the same volumes. Blocks, because it reads files."""
     choice = AnonymousChoice()
     inherited = _of_slot(task)
     for volume in may_last(task.id, volumes):
@@ -76,7 +78,7 @@ def choose(
 
 
 def mounted_name(task: types.Task, volume: settings.VolumeMount, store: VolumeStore) -> str:
-    """The name that an anonymous volume of a created container has by now. Empty if it is gone."""
+    """The current name of a container's anonymous volume, which may have been renamed. Empty if the volume is gone."""
     target = normpath(volume.target)
     inherited = inherited_by(task).get(target, types.AnonymousVolume()).name
     names = (volume.name, lasting_name(task, target), inherited)
@@ -84,24 +86,28 @@ def mounted_name(task: types.Task, volume: settings.VolumeMount, store: VolumeSt
 
 
 def inherited_by(task: types.Task) -> dict[str, types.AnonymousVolume]:
-    """The task's own inherited volumes, by target. The main task of a pod also has those of its sidecars."""
+    """The anonymous volumes that the task inherits from earlier tasks, by mount target.
+
+    For the main task of a pod, `Task.inherited` also lists the volumes of its sidecars. The result omits those."""
     return {
         each.target: each for each in task.inherited if belongs_to(task, each.name) or each.taken_by == task.service_id
     }
 
 
 def inherited_volumes(task: types.Task, store: VolumeStore) -> list[str]:
-    """The anonymous volumes on this node that the task may continue with, without those of its sidecars."""
+    """The names of the inherited anonymous volumes that exist on this node, without those of the task's sidecars."""
     return [name for name in _of_slot(task).values() if exists(store.path(name))]
 
 
 def _of_slot(task: types.Task) -> dict[str, str]:
-    """The names of the inherited volumes, by target. It leaves out those that `take_back` must rename."""
+    """The names of the inherited volumes, by target. Omits those that `restore_set_aside_volumes` must rename first."""
     return {target: each.name for target, each in inherited_by(task).items() if belongs_to(task, each.name)}
 
 
 def may_last(task_id: str, volumes: Iterable[settings.VolumeMount]) -> Iterator[settings.VolumeMount]:
-    """The container's anonymous volumes outside the system's paths. Those that only steps mount have no number."""
+    """Yields the container's anonymous volumes that may hold data, and so may outlive the task.
+
+    Omits volumes at system paths. Also omits volumes that only `pre_start` steps mount, whose names have no number."""
     for volume in volumes:
         mount = types.Mount(type=types.MOUNT_TYPE_VOLUME, target=volume.target, volume=volume.options)
         number = volume.name.rpartition(".")[2]

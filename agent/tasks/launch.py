@@ -196,7 +196,7 @@ class TaskLaunch(Launch):
         return replace(common, environment=environment, labels=common.labels | labels, stdin=stdin, stdin_once=stdin)
 
     def device_requests(self) -> list[DeviceRequest]:
-        """Those for the devices that the scheduler chose."""
+        """The requests for the devices that the scheduler assigned to the task."""
         return list(requests_for(self._task.resources))
 
     async def choose_volumes(self) -> None:
@@ -208,7 +208,7 @@ class TaskLaunch(Launch):
             self.paths = replace(self.paths, lasting=self.anonymous.names)
 
     async def provide_volume(self, volume: settings.VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
-        """Provides a volume, and applies what the managers know: the declaration, and the current generation."""
+        """Provides a volume with the options that the managers store for it, and activates its current generation."""
         objects, volumes = self._host.objects, self.backends.volumes
         if volume.declared:
             spec = await self._spec_of(volume)
@@ -243,7 +243,7 @@ class TaskLaunch(Launch):
         return True
 
     async def wait_for_path(self, loss: Loss) -> None:
-        """Reports the lost path, and waits before the next check.
+        """Reports that a host path with data is missing, and waits before the next check.
 
         The task does not fail, because its successor could start empty on another node."""
         if loss != self._reported_loss:
@@ -260,7 +260,8 @@ class TaskLaunch(Launch):
         return any(map(plugin_of, specs))
 
     def known_volume_specs(self) -> Iterator[types.VolumeSpec]:
-        """What the task asks of its volumes. Leaves out those whose declarations this node lacks."""
+        """Yields the specs of the task's volumes. Omits declared volumes whose declarations have not reached this
+        node."""
         for volume in settings.volumes_of(self.id, self.spec.container, ImageConfig()):
             declared = self._host.objects.volume_named(volume.name)
             if not volume.declared:
@@ -304,8 +305,9 @@ class TaskLaunch(Launch):
         return values_of(self._task, self._service, self._host.node(), self._partner.task if self._partner else None)
 
     def _filled_in(self) -> types.TaskSpec:
-        """The spec with its placeholders filled in, and names for its shared volumes. With the host's network, it also gets
-        the host's name."""
+        """The task spec with its placeholders expanded, and with names for the volumes that its pod shares.
+
+        A task on the host's network also gets the host's name, unless its spec sets a hostname."""
         spec = deepcopy(self._service.task)
         container = spec.container
         if self._task.team_limits.pids and not spec.limits.pids:

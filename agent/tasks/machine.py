@@ -81,7 +81,7 @@ class _Outcome:
 
 
 class TaskMachine:
-    """One task. Only `handle` changes it; the attributes are read-only for others."""
+    """The state machine of one task. Only `handle` changes it; other code may only read its attributes."""
 
     def __init__(self) -> None:
         self.phase = Phase.NEW

@@ -13,7 +13,7 @@ ATTACH_TIMEOUT = 60.0  # seconds
 
 
 class AwaitedClient:
-    """The only client of one task."""
+    """Makes a one-off task wait until its client has attached. Only one client can attach."""
 
     def __init__(self) -> None:
         self._attached: asyncio.Event | None = None  # only while a client may attach

@@ -1,7 +1,7 @@
-"""A task and the sidecars that the managers gave it (`Task.sidecars`, `Task.partner_id`) form a pod on this node.
+"""Treats a task and its sidecars (`Task.sidecars`, `Task.partner_id`) as one unit on this node, called a pod.
 
-The task reports for the whole pod: it is ready only while all its sidecars are. The pod's shared volumes are named after
-its first task, and stay while a restart may continue with them.
+The main task reports for the whole pod: it is ready only while all its sidecars are ready. The pod's shared volumes are
+named after its first task. They stay as long as a restarted task may reuse them.
 """
 
 import asyncio
@@ -39,7 +39,9 @@ def sidecar_problem(task: types.Task, sidecars: Iterable[Reported]) -> str:
 
 
 def lasting_pods(tasks: Iterable[Reported]) -> set[str]:
-    """The ids of the pods that run, or whose last task has exited without being asked to."""
+    """The ids of the pods whose shared volumes must stay.
+
+    These pods still run, or their last task exited without a request to stop, so that it may be restarted."""
     tasks = sorted(tasks, key=_age)
     newest = {(task.service_id, task.slot): (task, status) for task, status in tasks if not task.run}
     restartable = {pod_id(task) for task, status in newest.values() if not _was_stopped(status)}
@@ -55,7 +57,9 @@ def _age(reported: Reported) -> int:
 
 
 class PodReadiness:
-    """Passes on the events about a task's own readiness, unless `problem` says that a sidecar is not ready."""
+    """Combines a task's readiness with that of its sidecars.
+
+    It posts the task's own readiness events, unless `problem` says that a sidecar is not ready."""
 
     def __init__(self, problem: Callable[[], str], post: Callable[[events.Event], None]) -> None:
         self.has_begun = False  # the container runs, and has passed its health check
@@ -67,15 +71,14 @@ class PodReadiness:
     async def wait_for_sidecars(self) -> None:
         """Waits until all sidecars are ready.
 
-        They have start timeouts of their own, and may be the ones that open the task's ports."""
+        This wait has no timeout, because each sidecar has its own. A sidecar may be what opens the task's ports."""
         self.has_begun = True
         self.review()
         await self._sidecars_ready.wait()
 
     def resume(self, *, is_ready: bool, is_checked: bool) -> None:
-        """Takes over a task that became RUNNING without this object.
-
-        `is_checked` says that it has a readiness check of its own."""
+        """Starts to track a task that is RUNNING already. `is_checked` says that the task has its own readiness
+        check."""
         self.has_begun = True
         self._own = events.BecameReady(is_checked=is_checked) if is_ready or not is_checked else None
         self._posted = self._own if is_ready else None

@@ -1,11 +1,11 @@
-"""Decides whether a new task accepts the connections that it should. Pure.
+"""Decides whether a new task listens on the ports that it should. Pure.
 
-The managers say whether a task must open the ports of its routes, or those of the task before it. In the second case a
-release may change its ports on purpose. So other ports will do once they have been open for a while, and fewer ones will do
-when the time is up.
+The managers say whether a task must open the ports of its routes, or the ports of the task that it replaces. In the
+second case, a release may change its ports on purpose. So other ports are accepted once they have been open for a
+while. Fewer ports are accepted when the start timeout is over.
 
-In a first deployment only the deployment waits for the published ports. The task serves meanwhile, because a port may be
-closed on purpose, and other services may need its other ports.
+In a service's first deployment, only the deployment waits for the published ports. The task serves meanwhile, because a
+port may be closed on purpose, and other services may need its other ports.
 """
 
 from collections.abc import Iterable, Sequence
@@ -52,7 +52,7 @@ class AwaitedPorts:
 
     @classmethod
     def at_first(cls, task: types.Task, spec: types.ServiceSpec, expected: ExpectedPorts) -> AwaitedPorts:
-        """The ports for which a first deployment waits."""
+        """The routed and published ports for which a service's first deployment waits. None in later deployments."""
         return (
             cls(expected.routed | expected.published) if task.expected.is_first and _is_watched(task, spec) else cls()
         )
@@ -71,7 +71,10 @@ class AwaitedPorts:
         return f"port {closed[0]} is closed" + (f" (it listens {where_listening(listeners)})" if listeners else "")
 
     def is_excused(self, listeners: Sequence[types.Listener], unchanged_for: float, *, is_late: bool) -> bool:
-        """Whether the task counts as running despite a `problem`."""
+        """Whether the task may be reported as running although an awaited port is closed.
+
+        `unchanged_for` is the seconds since its listeners last changed. `is_late` says that its start timeout is
+        over."""
         has_settled = bool(listeners) and unchanged_for >= SETTLED_AFTER
         if self.is_routed:  # proxies send nothing to a closed port, and `status` reports it
             return not self.has_deadline and (has_settled or is_late)

@@ -2,7 +2,7 @@
 
 A step runs under the id of the task, in place of its container. So it has the task's network, log, limits and volume leases,
 and the task's clean-up removes it. Steps run before the task is STARTING, and leave no record: after a restart of the agent
-they begin again. A restart that continues with shared volumes leaves out the steps that have filled them.
+they begin again. If a restarted pod reuses its shared volumes, it skips the steps that filled them.
 """
 
 import asyncio
@@ -35,18 +35,20 @@ class StepFailed(FailedPrecondition):
 class StepLaunch(TaskLaunch):
     @asynccontextmanager
     async def hold_image(self) -> AsyncIterator[Image]:
-        """Holds the step's image. It leaves out the image's volumes, which would take the names of the container's."""
+        """Holds the step's image, but omits the image's `VOLUME`s. Their names would collide with the container's."""
         async with super().hold_image() as image:
             yield replace(image, config=replace(image.config, volumes=()))
 
     def finds_its_volumes(self) -> bool:
-        """Whether it has shared volumes, and all exist."""
+        """Whether the step mounts volumes that its pod shares, and all of them exist already."""
         shared = [mount.source for mount in self.spec.container.mounts if mount.volume.shared_as]
         return bool(shared) and all(exists(self.backends.volumes.path(name)) for name in shared)
 
 
 def step_spec(task_id: str, spec: types.ServiceSpec, step: types.ContainerSpec) -> types.ServiceSpec:
-    """Gives the step the container's volumes: named ones with their declarations, and anonymous ones by their targets."""
+    """The service spec with which a `pre_start` step runs. The step gets the same volumes as the main container.
+
+    Named volumes keep their declarations. Anonymous volumes are matched by their mount targets."""
     made, own = as_service(spec, step), spec.task.container.mounts
     positions = {mount.target: position for position, mount in enumerate(own)}
     declared = {mount.source: mount.declared for mount in own}
@@ -58,7 +60,7 @@ def step_spec(task_id: str, spec: types.ServiceSpec, step: types.ContainerSpec) 
 
 
 async def wait_for_turn(post: Callable[[Event], None], may_start: asyncio.Event) -> None:
-    """Lets the managers stop the task's predecessor, and waits until they have."""
+    """Reports the task as prepared, so that the managers stop its predecessor. Then waits until the task may start."""
     if not may_start.is_set():
         post(PREPARED)
         await may_start.wait()

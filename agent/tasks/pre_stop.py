@@ -1,6 +1,6 @@
 """What a task does before its stop signal: it runs its `pre_stop` hook, and drains its connections.
 
-The hook counts against the grace period, and its failure does not prevent the stop.
+The hook uses up part of the grace period, and its failure does not prevent the stop.
 """
 
 import asyncio

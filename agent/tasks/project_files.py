@@ -1,6 +1,7 @@
-"""Finds the data that a task writes among its image's files, where its Compose file asks for a mount of the project.
+"""Finds data that a task writes to its root filesystem, at paths where its Compose file mounts the project directory.
 
-The next task lacks that data, so `status` reports it. The upper directory of an overlay has only what the task has changed.
+The swarm omits these mounts. So the next task lacks that data, and `status` reports it. The search reads the overlay's
+upper directory, which has only what the task has changed.
 """
 
 import asyncio
@@ -27,7 +28,7 @@ MAX_EXAMINED = 10_000  # files in each look
 async def project_files(
     container: Container, backends: Backends, paths: Callable[[], Iterable[str]]
 ) -> AsyncIterator[list[str]]:
-    """After each look, yields one written file for each of the container's `paths` that has any."""
+    """Scans the container's `paths` repeatedly. Each scan yields one written file for each path that has any."""
     while True:
         with suppress(OSError, SwarmError):  # this must not fail the task
             rootfs, since = await backends.images.mount(container.id), container.view.created_at.seconds
@@ -37,7 +38,7 @@ async def project_files(
 
 
 def written_file(rootfs: Path, path: str, since: float) -> str:
-    """A file with data below `path` that was written after `since`, as the container names it. Empty if there is none."""
+    """The path in the container of a data file below `path` that was written after `since`. Empty if there is none."""
     upper, resolved = rootfs.with_name("upper"), path_in_root(rootfs, path) or rootfs / path.lstrip("/")
     try:
         top = open_beneath(upper if is_dir(upper) else rootfs, str(resolved.relative_to(rootfs)))

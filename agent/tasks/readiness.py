@@ -1,12 +1,14 @@
-"""Watches whether a task can take requests: first its ports (`ports`), then its `route_checks`, then its readiness check.
+"""Watches whether a task can take requests: first its ports (`ports`), then its `route_checks`, then its readiness
+check.
 
-This begins when the container runs and is healthy. A task that is not ready within its start timeout fails if the managers
-gave it a deadline, as in an update. No other task is ever stopped for this.
+This begins when the container runs and is healthy. A task that is not ready within its start timeout fails if the
+managers gave it a deadline, as in an update. No other task is ever stopped for this.
 
-Nor is a database, unless the user has set its timeout, because it may be converting or recovering its files. It has any time
-to open a port. If it listens and is still not ready, it reports an error, which fails its update.
+A database is not stopped either, unless the user has set its timeout, because it may be converting or recovering its
+files. It may take any time to open a port. If it listens and is still not ready, it reports an error, which fails its
+update.
 
-Any other program may be working on its files too. So its timeout counts from its last write of data, up to a limit.
+Any other program may be working on its files too. So each write of data restarts its timeout, up to a limit.
 """
 
 import asyncio
@@ -24,13 +26,15 @@ from agent.tasks.ports import AwaitedPorts, open_ports
 
 MIN_POLL, MAX_POLL = 0.05, 1.0  # seconds between two looks at the ports of a task that is awaited
 ROUTE_POLL = 2.0  # seconds between two route checks
-MAX_SIGN_POLL = 0.25  # seconds; what a task writes in this time after it opens its port counts as part of its start
+MAX_SIGN_POLL = 0.25  # seconds; writes this soon after a port opens may be attributed to the task's start
 FIRST_SURVEY = 0.25  # seconds
 MAX_TIMEOUTS = 10  # after so many start timeouts, a task is late although it still writes
 
 
 def is_late(timeout: float, age: float, since_write: float) -> bool:
-    """Whether the start timeout is over. `age` and `since_write` are the seconds since its beginning and the last write."""
+    """Whether the start timeout is over. Each write of data restarts the timeout, up to MAX_TIMEOUTS timeouts in all.
+
+    `age` is the seconds since the wait began, and `since_write` the seconds since the last write."""
     return min(age, since_write) >= timeout or age >= MAX_TIMEOUTS * timeout
 
 
@@ -38,7 +42,8 @@ def is_late(timeout: float, age: float, since_write: float) -> bool:
 class Readiness:
     """Watches whether one task can take requests.
 
-    `listeners` returns None after the container's exit. `awaited` is asked each time, because users may correct a route."""
+    `listeners` returns None after the container's exit. `awaited` returns the ports that the task must open. It is
+    called for each poll, because a user may correct a route meanwhile."""
 
     backends: Backends
     listeners: Callable[[], Awaitable[list[types.Listener] | None]]
@@ -66,16 +71,19 @@ class Readiness:
             await self._follow(monitor)
 
     async def resume(self, monitor: HealthMonitor | None, *, was_opening: bool) -> None:
-        """Continues to watch a task that an earlier agent process has seen become ready.
+        """Continues to watch a task that became ready under an earlier agent process.
 
-        `was_opening` says that its deployment was still waiting."""
+        `was_opening` says that the service's first deployment was still waiting for the task's ports."""
         if monitor is not None:
             await self._follow(monitor)
         elif was_opening:
             await self._announce(events.BecameReady(), self.backends.clock.monotonic())
 
     async def _announce(self, ready: events.BecameReady, began: float) -> None:
-        """Lets the task serve. A first deployment then waits until its ports are open, or the start timeout is over."""
+        """Reports the task as ready, so that it gets requests.
+
+        In a first deployment, the report also says that ports are still opening, until they are open or the start
+        timeout is over."""
         while (awaited := self.awaited_at_first()) and (listeners := await self.listeners()) is not None:
             of_route = routed.problem(listeners) if (routed := self.awaited()).is_routed else ""
             problem, age = of_route or awaited.problem(listeners), self.backends.clock.monotonic() - began
@@ -87,9 +95,9 @@ class Readiness:
         self._say(ready)
 
     async def _wait_for_ports(self, began: float) -> tuple[str, bool]:
-        """Waits until the task has opened its ports, is excused, or gives up.
+        """Waits until the task has opened its ports, may run without them, or has failed its start timeout.
 
-        Returns what is wrong with the port of a route, and whether the task may run."""
+        Returns the problem with a route's port, if any, and whether the task may run."""
         known, changed_at = None, began
         while (awaited := self.awaited()) and (listeners := await self.listeners()) is not None:
             now = self.backends.clock.monotonic()
@@ -138,7 +146,7 @@ class Readiness:
         return True
 
     def _gives_up(self, problem: str, *, may_stop: bool = True) -> bool:
-        """Reports that the start timeout is over."""
+        """Reports that the start timeout is over. Returns True if the task fails, and False if the wait continues."""
         if may_stop and not self.may_convert:
             self._say(events.NeverReady(self._overdue(problem)))
             return True
@@ -147,7 +155,9 @@ class Readiness:
         return False
 
     async def _follow(self, monitor: HealthMonitor) -> None:
-        """Reports only changes of the state: a check's output may differ each time, and each status is a Raft entry."""
+        """Runs the readiness check repeatedly, and reports each change between ready and not ready.
+
+        Other results are not reported: a check's output may differ each time, and each status is a Raft entry."""
         while True:
             before, result = monitor.state, await monitor.next_probe()
             if monitor.state != before:
@@ -173,7 +183,9 @@ class Readiness:
         return bool(open_ports(await self.listeners() or ()))
 
     async def wait_for_first_sign(self, has_passed_check: Callable[[], bool]) -> bool | None:
-        """Returns True when the task opens any port or passes a check, False after the start timeout, None after its exit."""
+        """Waits until the task opens any port or passes a check, and returns True.
+
+        Returns False after the start timeout, and None if the container exits."""
         age, began = 0.0, self.backends.clock.monotonic()
         while (listeners := await self.listeners()) is not None:
             if open_ports(listeners) or has_passed_check():
@@ -185,9 +197,10 @@ class Readiness:
         return None
 
     async def survey(self) -> AsyncIterator[list[int]]:
-        """Yields the open ports of a running task when they change, for its successors.
+        """Yields the open ports of a running task whenever they change. Its successors must open the same ports.
 
-        It ends with the start timeout, because no successor would wait longer. Once it has found a port, it looks rarely."""
+        The polling ends with the start timeout, because no successor would wait longer. It slows down once a port is
+        open."""
         age, known = 0.0, list[int]()
         while (listeners := await self.listeners()) is not None:
             if (ports := open_ports(listeners)) and ports != known:

@@ -77,12 +77,12 @@ def next_status(before: types.TaskStatus, report: Report, now: float, container_
 
 
 def differs(old: types.TaskStatus, new: types.TaskStatus) -> bool:
-    """Whether a restarted agent must know of the change."""
+    """Whether the new status must be saved for a restarted agent: its state, health or pid has changed."""
     return (old.state, old.health, old.container.pid) != (new.state, new.health, new.container.pid)
 
 
 class TaskRecords:
-    """The directory of records."""
+    """Reads and writes the task records in one directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -106,9 +106,10 @@ class TaskRecords:
         (self._directory / task_id).unlink(missing_ok=True)
 
     def load(self) -> dict[str, TaskRecord]:
-        """All records. A damaged record is logged and skipped, so its task counts as new. Raises OSError if the host
-        is temporarily out of resources. A skipped record would be harmful then: a new task begins by removing its
-        running container."""
+        """Reads all records, by task id. A damaged record is logged and skipped, so its task is treated as new.
+
+        Raises OSError if the host is temporarily out of resources. Skipping a good record would be harmful, because a
+        new task begins by removing its running container."""
         found: dict[str, TaskRecord] = {}
         for path in sorted(self._directory.iterdir()):
             if path.name.startswith("."):

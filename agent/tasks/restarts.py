@@ -32,7 +32,8 @@ MAXIMUM_DELAY = 60.0  # seconds; a run of this length resets the delay
 def is_restartable(task: types.Task, spec: types.ServiceSpec, *, has_failed: bool) -> bool:
     """Whether the node may restart the task in place.
 
-    Only the managers can count attempts and completions, restart a pod as a whole, and let a singleton run."""
+    Only the managers can count attempts and completions, restart a whole pod, and grant a lease. So a task that needs
+    one of these is not restartable. Nor is a task with a writable bind mount."""
     policy = spec.task.restart
     is_wanted = policy.condition != types.RESTART_CONDITION_NONE and (
         has_failed or policy.condition != types.RESTART_CONDITION_ON_FAILURE
@@ -46,7 +47,7 @@ def is_restartable(task: types.Task, spec: types.ServiceSpec, *, has_failed: boo
 
 
 def _has_only_own_volumes(volumes: VolumeStore, task_id: str) -> bool:
-    """Whether no other node can use them meanwhile."""
+    """Whether all volumes of the task are local directories without a lease, so that no other node can use them."""
     names = volumes.used_by(task_id)
     return all(map(volumes.is_directory, names)) and not any(
         map(needs_lease, filter(None, map(volumes.swarm.declared, names)))

@@ -2,7 +2,7 @@
 
 The managers say which requests to send (`Expectation.route_checks`). The node sends them as a proxy would: from the host, to
 the tasks' addresses on the ingress network. It asks an old task each time, because a database may fail meanwhile. With the
-order `stop-first` that task is gone when the new one starts, so the answer from before its stop counts.
+order `stop-first` that task is gone when the new one starts, so the node uses its last response.
 """
 
 import asyncio
@@ -24,7 +24,9 @@ type Ask = Callable[[str, int, types.RouteCheck, float], Awaitable[int]]  # see 
 
 
 async def ask(address: str, port: int, check: types.RouteCheck, timeout: float, *, beside: int = 0) -> int:
-    """The status of the response. 0 if there is none within the timeout. `beside`: a process whose network it uses."""
+    """Sends the HTTP request of a route check, and returns the response's status. Returns 0 if none arrives in time.
+
+    If `beside` is a pid, the request is sent from that process's network namespace."""
     headers = [("x-forwarded-host", check.host), ("x-forwarded-proto", "https")]
     if check.strip_path:
         headers.append(("x-forwarded-prefix", check.path))
@@ -45,7 +47,9 @@ async def ask(address: str, port: int, check: types.RouteCheck, timeout: float, 
 
 
 def local_address(listeners: Sequence[types.Listener], port: int) -> str:
-    """Where to ask from inside a task's network. Empty if it listens only on loopback, where no proxy reaches it."""
+    """The address that reaches `port` from inside a task's network namespace.
+
+    Empty if the task listens only on loopback, where no proxy reaches it."""
     own = [each for each in listeners if each.port == port]
     if not own or any(each.address in ANY_ADDRESS for each in own):  # a closed port may be forwarded
         return "127.0.0.1"
@@ -61,7 +65,7 @@ def old_address(task: types.Task, revision_id: str, mirror: Mirror) -> str:
 
 
 def _works(status: int) -> bool:
-    """Whether the status is a response below 500. No response counts as a failure, because a proxy then answers with 5xx."""
+    """Whether the HTTP status is below 500. A missing response (0) is a failure, because a proxy then sends a 5xx."""
     return 0 < status < 500
 
 

@@ -1,7 +1,8 @@
 """Sidecars: tasks that use the network of another container on their node (`--network container:NAME`).
 
 That container is the sidecar's partner. Its network is removed when it exits. In a pod (`pods`), the managers name the
-partner, and the sidecar stops with it. A loose sidecar chooses one, fails when that exits, and its successor chooses again.
+partner, and the sidecar stops with it. A sidecar outside a pod chooses its partner, and fails when that exits.
+Its successor chooses again.
 A file beside the sidecar's log names the partner's process for a later agent.
 """
 
@@ -63,15 +64,16 @@ async def join(
 
 
 def least_used(partners: Sequence[Partner], siblings: Sequence[str], directories: Directories) -> Partner | None:
-    """The partner for a loose sidecar: the first one that the fewest of the tasks `siblings` have.
+    """Chooses the partner for a sidecar outside a pod: the container that the fewest of the tasks `siblings` use.
 
-    That partner may not run yet. The sidecar must wait for it, or two would share one replica after an update."""
+    That partner may not run yet. The sidecar must wait for it, or two sidecars would share one replica after an
+    update."""
     taken = [recorded(task_id, directories) for task_id in siblings]
     return min(partners, key=lambda partner: (taken.count(partner), not partner.pid), default=None)
 
 
 def network_of(partner: Partner, directories: Directories) -> ContainerNetwork:
-    """The partner's names and name servers. Raises NotFound if it has just exited."""
+    """The partner's network namespace, `resolv.conf` and `hosts`. Raises NotFound if the partner has just exited."""
     servers, hosts = (_read(partner, name, directories) for name in ("resolv.conf", "hosts"))
     return ContainerNetwork(partner.namespace, servers, hosts, ())
 

@@ -1,11 +1,12 @@
-"""Keeps a snapshot of volumes that other tasks may use too, before a new version starts.
+"""Takes snapshots of volumes that other tasks may use too, before a new version starts.
 
-An application gets it if that is cheap. An undeclared service gets it if there is room, and only if it shares a volume.
-It never fails the task, and is never restored automatically. All tasks of one release get the same time for it, so the first
-one takes it for all.
+An application gets a snapshot if that is cheap. An undeclared service (one that is not known to be a database or an
+application) gets one if there is room, and only if it shares a volume. A failed snapshot never fails the task, and
+these snapshots are never restored automatically. All tasks of one release use the same time in the snapshot's name, so
+the first task takes it for all.
 
-`data` takes the snapshots that may be restored: those of databases, and of undeclared services that share no volume.
-The managers ask a task for at most one of the two kinds.
+`data` takes the snapshots that may be restored automatically: those of databases, and of undeclared services that share
+no volume. The managers ask a task for at most one of the two kinds.
 """
 
 import asyncio
@@ -31,7 +32,7 @@ type Turn = Callable[[], Awaitable[None]]
 
 
 class ReleaseSnapshots:
-    """The snapshots of one task's volumes."""
+    """Takes the snapshots of one task's volumes before a release, and lists them in the task's status."""
 
     def __init__(self, backends: Backends) -> None:
         self._backends, self._store = backends, backends.volumes

@@ -70,7 +70,9 @@ class TaskSupervisor:
             log.info("adopting %d tasks, %d containers", len(self._recovered), len(self._found))
 
     def apply(self, mirror: Mirror, *, is_confirmed: bool = True) -> None:  # noqa: C901
-        """Creates, updates and stops workers to match the tasks in `mirror`. It is not confirmed if it is from the disk."""
+        """Creates, updates and stops workers to match the tasks in `mirror`.
+
+        `is_confirmed` is false if the assignments come from the disk, and not from a manager."""
         self._mirror = mirror
         first, self._recovered = self._recovered, None
         if is_confirmed:
@@ -98,7 +100,7 @@ class TaskSupervisor:
             )
 
     async def accept_volume_options(self) -> None:
-        """Lets the volumes accept the options that the adopted tasks have run with, also the tasks that have exited."""
+        """Makes each volume accept the options with which an adopted task has run, even if that task has exited."""
         volumes = self._backends.volumes
         for worker in list(self.workers.values()):
             status, spec = worker.status, worker.spec
@@ -113,7 +115,8 @@ class TaskSupervisor:
     def _hold_unstarted(self, mirror: Mirror, records: dict[str, TaskRecord]) -> None:
         """Holds back the tasks that seem not to have started, until a manager confirms them.
 
-        A task whose container still exists has seen no boot. Any other may have run: a power cut loses its record."""
+        If a task's container still exists, the host has not rebooted, so its record is reliable. Any other task may
+        have run already, because a power cut can lose its record."""
         for task_id in mirror.tasks:
             record = records.get(task_id) or TaskRecord(task_id, types.TaskStatus(state=types.TASK_STATE_ACCEPTED))
             found = self._found.get(task_id)
@@ -180,10 +183,10 @@ class TaskSupervisor:
                 self._host.sink.status(task_id, worker.status, urgent=True)
 
     async def wait_for_old_writers(self, task: types.Task) -> None:
-        """Waits for the stopping tasks that `task` replaces as a user of a volume. The managers may not know them, as after
-        a snapshot restore. It does not wait for its own slot because of a cache or a read-only volume.
+        """Waits for the stopping tasks that `task` replaces as a user of a volume. Raises DeadlineExceeded.
 
-        Raises DeadlineExceeded."""
+        The managers may not know these tasks, as after a restore of their state. A cache or a read-only volume is no
+        reason to wait for the old task of the same slot."""
         volumes, spec = self._backends.volumes, self.workers[task.id].spec
         mounts = () if spec is None else spec.task.container.mounts
         with_data = {each.source for each in shared_mounts(mounts) if holds_data(each)}
@@ -233,7 +236,7 @@ class TaskSupervisor:
         return await self.remove_shared_volumes() and clean
 
     async def remove_shared_volumes(self) -> bool:
-        """Removes those of pods that are over. Returns whether all of them are gone."""
+        """Removes the shared volumes of pods that have ended for good. Returns whether all of them are gone."""
 
         def lasting() -> set[str]:
             known = (worker for worker in self.workers.values() if worker.is_assigned or not worker.machine.finished)
@@ -297,7 +300,7 @@ class TaskSupervisor:
         await asyncio.gather(*map(stop, self.workers.values()))
 
     def _adopt_unassigned(self) -> None:
-        """Adopts the recorded tasks if no assignments have come, which stops them."""
+        """Adopts the recorded tasks for which no assignments have arrived. Their workers then stop them."""
         for task_id, record in (self._recovered or {}).items():
             self._add(task_id, record, Mirror())
         self._adopt_unconfirmed(Mirror())
@@ -325,12 +328,12 @@ class TaskSupervisor:
         ]
 
     def lease_needs(self) -> dict[str, bool]:
-        """The ids of the unfinished tasks that need a lease or may have had one, each with whether it needs one now."""
+        """Maps the id of each unfinished task that needs a lease, or may have had one, to whether it needs one now."""
         tasks = (worker.task for worker in self.workers.values() if not worker.machine.finished)
         return {task.id: bool(task.lease) for task in tasks if task.lease or task.is_sole_writer}
 
     def pids(self) -> dict[str, int]:
-        """The processes of the tasks in the state RUNNING, by task id."""
+        """The pids of the tasks in the state RUNNING, by task id."""
         running = (worker for worker in self.workers.values() if worker.machine.state == types.TASK_STATE_RUNNING)
         return {worker.task_id: worker.status.container.pid for worker in running}
 
@@ -347,14 +350,15 @@ class TaskSupervisor:
         return [worker for worker in self.workers.values() if worker.task.partner_id == task.id]
 
     def has_pod_started(self, pod: str) -> bool:
-        """Whether a task of the pod has come past its steps on this node."""
+        """Whether a task of the pod has finished its `pre_start` steps and started on this node."""
         statuses = (worker.status for worker in self.workers.values() if pod in (worker.task_id, worker.task.pod_id))
         return any(status.HasField("running_since") or status.container.exit_code for status in statuses)
 
     def partner(self, sidecar: types.Task, name: str) -> Partner | None:
-        """A running or starting container for a sidecar. `name` is its name or id, or the name of its service.
+        """The running or starting container whose network a sidecar should join, or None.
 
-        A short prefix of an id does not count, because `db` may also be a service."""
+        `name` is the container's name or id, or the name of its service. A short prefix of an id does not match,
+        because `db` may also be a service."""
         if sidecar.partner_id:
             own, spec = self.workers.get(sidecar.partner_id), self.workers[sidecar.id].spec or types.ServiceSpec()
             return None if own is None else own.as_partner(when_healthy=needs_healthy_partner(spec))

@@ -1,4 +1,4 @@
-"""Keeps the size limits of teams on their volumes, and reports which limits their services have met on this node."""
+"""Applies the teams' size limits to volumes, and reports which limits their services have reached on this node."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -27,9 +27,10 @@ MAX_REPORTS = 32  # of each kind in a description, whose size is limited
 
 @dataclass(eq=False)
 class TeamLimits:
-    """Keeps the size limits of teams on their volumes, and reports which limits their services have met.
+    """Applies the teams' size limits to volumes, and reports nearly full volumes and refused connections.
 
-    `changed` is called when `reports` has changed. Beat `assigned` after each change of the mirror."""
+    `changed` is called when `reports` has changed. The caller must signal `assigned` after each change of the node's
+    assignments (`mirror`)."""
 
     mirror: Callable[[], Mirror]
     volumes: VolumeStore

@@ -1,4 +1,7 @@
-"""How a task appears to the node's clients, and in the archive of logs. `status` is newer than what the managers know."""
+"""Describes a task for the node's clients and for the log archive.
+
+The `status` arguments are the agent's own, which may be newer than the managers'.
+"""
 
 from collections.abc import Callable, Mapping
 from copy import deepcopy

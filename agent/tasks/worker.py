@@ -63,7 +63,7 @@ _PAST_DRAINING = (events.Phase.STOPPING, events.Phase.CLEANING, events.Phase.DON
 
 
 class OtherTasks(TaskNetwork, Protocol):
-    """What a worker must know of the node's other containers and of its assignments."""
+    """The questions that a worker asks the supervisor about the node's other containers and its assignments."""
 
     def partner(self, sidecar: types.Task, name: str) -> sidecars.Partner | None: ...
 
@@ -115,7 +115,7 @@ class TaskWorker:
     # ------------------------------------------------------------------------------------------------- assignments
 
     def assign(self, task: types.Task, mirror: Mirror) -> None:
-        """Takes the task as the managers describe it now."""
+        """Stores the managers' current version of the task, and posts an event if its desired state has changed."""
         desired_before = self.task.desired_state
         if is_stop(task.desired_state) and not is_stop(desired_before):
             self._stop_index = min(task.meta.version or mirror.index, mirror.index)
@@ -314,7 +314,7 @@ class TaskWorker:
         self._post(events.Prepared(image.digest, check is not None, launch.notices, self._checks.has_readiness))
 
     def _note_exposed_ports(self, image: ImageConfig) -> None:
-        """The next report carries them."""
+        """Adds the database ports that the image exposes to the status. The next report sends them to the managers."""
         status, exposed = deepcopy(self.status), exposed_ports(image.exposed)
         status.exposed_ports[:] = sorted(port for port in DATABASE_PORTS if (port, "tcp") in exposed)
         self.record = replace(self.record, status=status)
@@ -414,7 +414,7 @@ class TaskWorker:
                 await self.note(status)
 
     async def note(self, status: types.TaskStatus, *, urgent: bool = False) -> None:
-        """Reports what changes no state, and so bypasses the machine."""
+        """Sends and saves a status whose task state is unchanged. The state machine is not involved."""
         self.record = replace(self.record, status=status)
         self._host.sink.status(self.task_id, status, urgent=urgent)
         with suppress(SwarmError):  # the next agent process finds it out again
@@ -467,7 +467,8 @@ class TaskWorker:
     async def _limit_grace(self) -> None:
         """Kills the container when a shortened grace period is over.
 
-        The managers may shorten the grace period while it runs. The limit includes the connections and the hook."""
+        The managers may shorten the grace period after it has begun. The shorter period includes the time for draining
+        connections and for the pre-stop hook."""
         await self._has_short_grace.wait()
         await self._backends.sleep(stopping.DEFAULT_GRACE_PERIOD)
         await self.container.retry("it cannot be stopped", partial(self.container.kill, signal.SIGKILL))
@@ -507,7 +508,7 @@ class TaskWorker:
         return is_stop(self.task.desired_state) or self._stops_with_host
 
     def as_partner(self, *, when_healthy: bool = False) -> sidecars.Partner | None:
-        """This task as a partner for sidecars. None if no sidecar can join it any more."""
+        """This task as a container whose network a sidecar can join. None if the task should stop or has finished."""
         if self.machine.finished or is_stop(self.task.desired_state):
             return None
         is_early = when_healthy and not self.pod.has_begun
@@ -542,7 +543,8 @@ class TaskWorker:
     async def _wait_for_sidecars(self) -> None:
         """Waits a limited time until the task's sidecars have finished.
 
-        They keep the network while they stop. And a successor that starts after this task finds the whole pod gone."""
+        So the sidecars keep their network while they stop, and a successor that starts after this task finds the whole
+        pod gone."""
         for sidecar in self._others.sidecars(self.task):
             with suppress(TimeoutError):
                 if sidecar.status.container.pid:

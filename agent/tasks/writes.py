@@ -1,13 +1,15 @@
 """Finds out where a task writes data: in directories of the host, and in volumes.
 
-The managers keep a slot with that data. An update or a drain may follow right after a write. So a change is reported at once,
-and the final status has all of them. For an anonymous volume it only wakes `anonymous`, which looks at the files.
+The managers keep a slot on the node that has its data. An update or a drain may follow right after a write. So the node
+reports a change at once, and the final status lists all changes. A write to an anonymous volume only wakes `anonymous`,
+which scans the files.
 
-A database's first task may write before it opens its port. So directories with only logs and the like are noted too, and
-reported once the task turns out to be a database.
+A database's first task may write before it opens its port. So directories with only logs or similar files are recorded
+too. They are reported once the task turns out to be a database.
 
-The start timeout counts from a task's last write of data, also to a named volume. So a slow start gets a second watch.
-Otherwise a write to a named volume matters only because it tells whether undeclared replicas must share that volume.
+Each write of data restarts the start timeout, also a write to a named volume. So a task that starts slowly gets a
+second watch. Otherwise a write to a named volume matters only for a service that is not known to be a database or an
+application. The write shows that its replicas must share that volume.
 """
 
 import asyncio
@@ -51,7 +53,7 @@ class _DataMount:
 
 
 class TaskWrites:
-    """The writes of one task, with those of its `pre_start` steps."""
+    """Watches and records where one task and its `pre_start` steps write data."""
 
     def __init__(
         self, container: Container, backends: Backends, anonymous: AnonymousVolumes, facts: Callable[[], TaskFacts]
@@ -69,7 +71,7 @@ class TaskWrites:
         self.last_write = -inf  # of data, while `watch_start` runs; by the monotonic clock
 
     def recall(self, status: types.TaskStatus) -> None:
-        """Takes over what an earlier agent process has found."""
+        """Restores the writes that an earlier agent process recorded in `status`."""
         self._directories.update(status.changed_directories)
         self._shared.update(status.network_directories)
         self._named.update(status.written_volumes)
@@ -109,7 +111,7 @@ class TaskWrites:
         self._is_watching = True
 
     async def watch_start(self, launch: Launch, until_ready: Callable[[], Awaitable[None]]) -> None:
-        """Keeps `last_write` current until the task is ready. What other containers write to its mounts does not count."""
+        """Keeps `last_write` current until the task is ready. Writes of other containers to its mounts are ignored."""
 
         def note(_: WatchedMount, is_data: bool) -> bool:
             if is_data:
@@ -151,7 +153,7 @@ class TaskWrites:
         ]
 
     def review(self) -> None:
-        """Call this when the `TaskFacts` have changed."""
+        """Re-evaluates the recorded writes. Call this when the `TaskFacts` have changed."""
         self._anonymous.wake()
         if self._has_unreported() and self._facts().is_database:
             self._has_news.set()
@@ -191,7 +193,8 @@ class TaskWrites:
                 yield _DataMount(str(volumes.path(name) / volume.options.subpath), volume.target, is_volume=True)
 
     async def _places(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[WatchedMount, _DataMount]]:
-        """The local mounts that have not changed yet. Notes the directories on file servers."""
+        """Yields the local mounts that have no recorded write yet. Also records which directories are on file
+        servers."""
         for mount in mounts:
             if mount.target in self._volumes if mount.is_volume else mount.source in self._directories:
                 continue
@@ -216,7 +219,9 @@ class TaskWrites:
         return 0
 
     async def _first_use(self, mount: _DataMount) -> float | None:
-        """An earlier release watched nothing. So the writes of the tasks before this one count too."""
+        """When a task first used this host directory, if known. None for a volume.
+
+        An earlier release of the agent watched no writes. So the search includes the writes of earlier tasks."""
         paths = ExpectedPaths.of(self._backends.directories)
         return None if mount.is_volume or mount.name else await asyncio.to_thread(paths.first_use, Path(mount.source))
 

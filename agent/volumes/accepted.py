@@ -1,7 +1,8 @@
-"""Remembers the options that a volume accepts although they differ from its own.
+"""Remembers which mounts may use an existing volume although they ask for other driver options than it has.
 
-Releases up to level 10 could ignore such a difference, so a service may have run with it for months. It must start again.
-Only a task that has run with the volume makes its options accepted. So no request that a node has refused ever gets the volume.
+Releases up to feature level 10 could ignore this difference, so a service may have run with it for months. That service
+must be able to start again. The node accepts options only after a task has run with them. So a mount that the node has
+refused never gets the volume.
 """
 
 import hashlib
@@ -19,15 +20,17 @@ log = logging.getLogger(__name__)
 
 
 class AcceptedOptions:
-    """Remembers which requests may use a volume although their options differ from its own.
+    """Remembers which mounts may use a volume although their options differ from the volume's own.
 
-    The file `.NAME.accepted` in the directory of the volumes has a digest for each accepted request. All methods block."""
+    The file `.NAME.accepted` in the directory of the volumes has a digest for each accepted set of options. All methods
+    block."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._unstored: dict[str, set[str]] = {}  # by volume; a full disk must not keep a service from starting
 
     def add(self, wanted: VolumeSpec, existing: VolumeSpec) -> None:
+        """Records that a mount with the options of `wanted` may use the volume `existing`."""
         if self.has(wanted, existing):
             return
         digests = {*self._digests(wanted.name), _digest(wanted, existing)}
@@ -38,6 +41,7 @@ class AcceptedOptions:
             self._unstored[wanted.name] = digests
 
     def has(self, wanted: VolumeSpec, existing: VolumeSpec) -> bool:
+        """Whether a mount with the options of `wanted` may use the volume `existing`."""
         return _digest(wanted, existing) in self._digests(wanted.name)
 
     def forget(self, name: str) -> None:
@@ -53,8 +57,9 @@ class AcceptedOptions:
 
 
 def _digest(wanted: VolumeSpec, existing: VolumeSpec) -> str:
-    """The digest of an accepted request.
+    """The digest of the plugin and options of both the mount and the existing volume.
 
-    It covers the volume's own options too, because level 10 leaves the file if it creates the volume again."""
+    It covers the volume too, because a release of feature level 10 keeps the file of digests if it creates the volume
+    again."""
     both = [(plugin_of(spec), sorted(spec.options.items())) for spec in (wanted, existing)]
     return hashlib.sha256(json.dumps(both).encode()).hexdigest()

@@ -1,7 +1,8 @@
-"""Finds out whether a task has only added files, so that an earlier version of its program can still read the others.
+"""Finds out whether a task has only added files to a volume. An earlier version of its program can then still read the
+others.
 
-Logs, lock files and the like do not count. A new journal does: a store such as SQLite keeps its changes there for a while,
-and leaves its other files as they are.
+Changes to logs, lock files and the like are ignored. A new journal file is treated as a change of existing data. A
+store such as SQLite keeps its changes there for a while, and leaves its other files as they are.
 """
 
 import os
@@ -18,22 +19,28 @@ _JOURNAL = re.compile(r"(^|[/._-])(wal|journal)([/._-]?\d*$|/)|(^|/)\d+\.log$", 
 
 
 class Inventory(NamedTuple):
-    """The data files below a path. Each is a hash of its name, inode and time of modification, so a new owner is no change."""
+    """The data files below a path, and the journal files among them.
+
+    Each file is represented by a hash of its name, inode and mtime. So a change of its owner does not show."""
 
     files: frozenset[int]
     journals: frozenset[int]
 
     def only_adds_to(self, earlier: Inventory) -> bool:
+        """Whether all files of `earlier` are unchanged, and no journal file is new."""
         return earlier.files <= self.files and self.journals <= earlier.journals
 
 
 async def take_inventory(path: Path, target: str) -> Inventory:
-    """`target` is the path by which its files are judged. Raises OSError, SwarmError."""
+    """Lists the data files below `path`. Raises OSError, SwarmError.
+
+    `target` is where the container mounts `path`. A file's path in the container decides whether it is a data file."""
     return await read_files(path, lambda records: inventory_of(records(), target))
 
 
 def inventory_of(records: Iterable[bytes], target: str) -> Inventory:
-    """The inventory of a list of files (`listing`)."""
+    """Builds an inventory from the records of a file list (see `listing`). `target` is the mount's path in the
+    container."""
     files, journals = set[int](), set[int]()
     for record in records:
         version, time, name = os.fsdecode(record).split(" ", 2)

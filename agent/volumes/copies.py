@@ -57,6 +57,11 @@ About = CopyTransfer.Start  # the metadata of a volume's contents or of a copy
 
 
 class CopyStore:
+    """This node's copies of volumes whose primary node is another one.
+
+    A *pass* is one run of rsync that updates the incoming copy. "The caller holds the volume" means that the caller is
+    inside `hold`."""
+
     def __init__(self, volumes: Path) -> None:
         self._directory = volumes / ".copies"
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -65,9 +70,9 @@ class CopyStore:
         self._trusted: set[str] = set()  # the volumes whose `incoming` this process has checked, if no sync has failed
         self._interrupted: set[str] = set()  # those whose last pass has not finished
         self._unverified: set[str] = set()  # those whose `incoming` may have unverified files
-        self._passes: dict[str, asyncio.Task[object] | None] = {}  # those that hold a volume
+        self._passes: dict[str, asyncio.Task[object] | None] = {}  # by volume: the pass that has its lock
         self._spares: dict[str, Spares] = {}
-        self._waiting: dict[str, About] = {}  # the same for a last pass that waits for the rest of its set
+        self._waiting: dict[str, About] = {}  # by volume: finished copies that wait for the rest of their set
         self._sessions: dict[str, str] = {}  # see `ComparisonRecord.session`
         self._completing, self._completing_lock = volumes / ".copies-completing", asyncio.Lock()
 
@@ -92,7 +97,8 @@ class CopyStore:
         return None
 
     async def listed(self, *, sizes: bool) -> list[StoredCopy]:
-        """Everything that this node has received, sorted by volume."""
+        """Describes this node's complete and partial copies, sorted by volume. With `sizes`, it also counts their
+        bytes."""
         found = []
         for name in await asyncio.to_thread(self.names):
             about = self.complete(name) or About()
@@ -105,15 +111,19 @@ class CopyStore:
         return read_about(self._directory / volume / "complete" / _ABOUT)
 
     def content(self, volume: str) -> Path:
-        """The files of the complete copy. Later passes may remove them, except in a `hold` context."""
+        """The directory with the files of the complete copy. A later transfer may remove them, unless the caller is
+        inside `hold`."""
         return self._directory / volume / "complete" / _CONTENT
 
     def trees(self, volume: str) -> list[Path]:
-        """The files of the complete copy and of the incoming one, if they exist."""
+        """The directories with the files of the complete copy and of the incoming copy. Those that do not exist are
+        left out."""
         return list(filter(exists, (self.content(volume), self._directory / volume / "incoming" / _CONTENT)))
 
     def comparison(self, volume: str) -> ComparisonRecord:
-        """The stored record of the volume's comparison. It has only a session if no comparison has begun."""
+        """The stored progress and result of comparing this copy with the volume, byte by byte.
+
+        If no comparison has begun, only the record's `session` is set."""
         record = ComparisonRecord()
         with suppress(OSError, DecodeError):
             record = ComparisonRecord.FromString((self._directory / volume / _COMPARISON).read_bytes())
@@ -125,10 +135,10 @@ class CopyStore:
         durable.write_atomically(self._directory / volume / _COMPARISON, record.SerializeToString())
 
     def earlier(self, volume: str) -> Sequence[tuple[About, Path]]:
-        """Copies from before the complete one, newest first, each with the directory of its files.
+        """The retained copies that are older than the complete one, newest first, each with the directory of its files.
 
-        Later passes may remove them, except in a `hold` context. They share files with other copies, so never write to them
-        or move them into a volume: copy them."""
+        A later transfer may remove them, unless the caller is inside `hold`. They share files with other copies through
+        hard links. So never write to them or move them into a volume: copy them."""
         if not exists(self.content(volume)):  # it became a volume, whose writes change the shared files
             return []
         places = (place for _, place in sorted(self._earlier(volume).items(), reverse=True))
@@ -138,10 +148,11 @@ class CopyStore:
     async def hold(
         self, volume: str, *, interrupt_after: float = 2 * LOCK_TIMEOUT, is_pass: bool = False
     ) -> AsyncIterator[None]:
-        """Keeps other passes from changing the copies of the volume while the block runs. Raises Unavailable.
+        """Locks the copies of the volume while the block runs. Raises Unavailable if that takes longer than
+        LOCK_TIMEOUT.
 
-        A pass waits long for a sender that may be dead. It is cancelled after `interrupt_after` seconds, unless this call
-        has timed out by then."""
+        An rsync pass takes the lock with `is_pass`, and may wait long for a sender that is dead. So if a pass has the
+        lock, this call cancels that pass after `interrupt_after` seconds, unless the call has timed out by then."""
         lock = self._locks.setdefault(volume, asyncio.Lock())
         interrupting = asyncio.get_running_loop().call_later(interrupt_after, self._interrupt, volume)
         try:
@@ -163,7 +174,9 @@ class CopyStore:
             task.cancel()
 
     async def begin(self, start: About) -> Path:
-        """Prepares for a pass. Returns the target directory. The caller holds the volume. Raises SwarmError."""
+        """Prepares the incoming copy for an rsync pass, and returns the directory that rsync writes to.
+
+        The caller is inside `hold`. Raises SwarmError."""
         begun = self._moments.pop(start.volume, "")
         self._waiting.pop(start.volume, None)
         if start.HasField("contents_at") and start.moment not in ("", begun):
@@ -192,7 +205,8 @@ class CopyStore:
         return incoming / _CONTENT
 
     async def _resume(self, volume: str) -> bool:
-        """Prepares the files that have arrived for another pass. Returns False if they cannot be used."""
+        """Prepares the files of an unfinished incoming copy for another rsync pass. Returns False if they cannot be
+        used."""
         if volume in self._trusted and volume not in self._interrupted:
             return True
         incoming = self._directory / volume / "incoming" / _CONTENT
@@ -210,7 +224,8 @@ class CopyStore:
         return True
 
     def spares(self, volume: str) -> Spares:
-        """The spare files of the volume. The caller holds the volume."""
+        """The older versions of the volume's large files, which are reused as the targets of patches. The caller is
+        inside `hold`."""
         from agent.volumes.blocks.spares import Spares
 
         return self._spares.setdefault(volume, Spares(self._directory / volume / _SPARES))
@@ -224,9 +239,10 @@ class CopyStore:
         await remove_tree(self._directory / volume / _SPARES)
 
     async def free_space(self, volume: str) -> float:
-        """Removes earlier copies if the disk is low on space. The caller holds the volume.
+        """Returns how many bytes rsync may write before it reaches the space that is reserved on the disk.
 
-        Returns how many bytes a pass may write before it uses the reserve of the disk. Raises ResourceExhausted if none."""
+        If the disk is low on space, it first removes earlier copies. Raises ResourceExhausted if no space is left. The
+        caller is inside `hold`."""
         place = self._directory / volume
         await self._prune_earlier(volume)
         if room := _free_bytes(place, 1):
@@ -239,9 +255,11 @@ class CopyStore:
         await _remove_copy(self._directory / volume / "incoming")
 
     async def compare(self, volume: str, chunks: AsyncIterator[bytes]) -> None:
-        """Prepares the incoming copy from the sender's list of versions.
+        """Receives the sender's file list, and marks the files that have changed since the last list, so that rsync
+        checks them.
 
-        Call it before rsync looks at files. The caller holds the volume. Raises SwarmError."""
+        A new incoming copy starts as hard links to the complete copy. Call this before rsync looks at any file. The
+        caller is inside `hold`. Raises SwarmError."""
         place = self._directory / volume
         new, incoming, complete = place / "versions.new", place / "incoming", self.content(volume)
         try:
@@ -258,12 +276,13 @@ class CopyStore:
             raise disk_error(error, place) from error
 
     async def finish(self, start: About, *, partial: bool = False) -> None:
-        """Completes a pass.
+        """Records a successful rsync pass. The last pass of a round makes the incoming copy the complete one.
 
-        Call this after a successful pass. The last one makes `incoming` the complete copy, unless it belongs to a set.
-        The caller holds the volume.
+        If the volume belongs to a copy set, its new copy waits for `complete_together` instead. The caller is inside
+        `hold`.
 
-        Raises Conflict if a `partial` pass leaves other files than the sender listed, or another SwarmError."""
+        A `partial` pass has sent only changed files. Raises Conflict if the copy then lacks a file that the sender
+        listed, or has an outdated one. Also raises other SwarmErrors."""
         place = self._directory / start.volume
         try:
             if start.volume in self._unverified:
@@ -286,13 +305,18 @@ class CopyStore:
         await self._clean_up(start, size)
 
     def waiting(self, volume: str, set_round: str) -> About:
-        """The metadata of a copy that waits for the rest of its set. Raises Unavailable."""
+        """The metadata of a copy that has arrived in the round `set_round`, and waits for the other volumes of its copy
+        set.
+
+        Raises Unavailable if there is no such copy."""
         if volume not in self._waiting or self._waiting[volume].set_round != set_round:
             raise Unavailable(f"the new copy of the volume {volume} is gone; the next round repeats it")
         return self._waiting[volume]
 
     async def complete_together(self, request: CompleteCopiesRequest) -> None:
-        """Completes all these copies of a set, or none. Do not cancel it. Raises SwarmError."""
+        """Makes the incoming copies of these volumes the complete ones: all of them, or none.
+
+        Do not cancel it. Raises SwarmError."""
         names = sorted(set(request.volumes))
         async with AsyncExitStack() as stack:
             for name in names:
@@ -313,7 +337,9 @@ class CopyStore:
                 await self._clean_up(start, size)
 
     async def recover(self) -> None:
-        """Completes the rest of a set after a power cut. Call this before the copies are reported, used or changed."""
+        """Finishes a `complete_together` that a power cut has interrupted.
+
+        Call this before the copies are reported, used or changed."""
         try:
             if exists(self._completing):
                 await asyncio.to_thread(self._exchange_set)
@@ -327,7 +353,8 @@ class CopyStore:
         self._completing.unlink()
 
     async def _seal(self, start: About) -> int:
-        """Puts `incoming` on the disk as a finished copy. Returns its size. Raises OSError."""
+        """Writes the final metadata of the incoming copy, and syncs the copy to disk. Returns its size. Raises
+        OSError."""
         incoming = self._directory / start.volume / "incoming"
         await run_shielded(asyncio.to_thread(write_about, incoming / _ABOUT, start))
         size = await _size(incoming)
@@ -335,7 +362,9 @@ class CopyStore:
         return size
 
     async def _sync(self, volume: str) -> None:
-        """Puts the files of `incoming` on the disk. Linux reports a lost write only once, so a failure discards them."""
+        """Syncs the incoming copy to disk.
+
+        Linux reports a lost write only once. So after a failure, the next pass verifies the files again."""
         self._trusted.discard(volume)
         await durable.sync_file_system(self._directory / volume / "incoming")
         self._trusted.add(volume)
@@ -384,7 +413,9 @@ class CopyStore:
         return found
 
     async def _prune_earlier(self, held: str) -> None:
-        """Removes earlier copies while the disk is low on space: first those of the volume that the caller holds."""
+        """Removes earlier copies while the disk is low on space.
+
+        It begins with the volume `held`, whose lock the caller has. It skips other volumes whose copies are locked."""
         if _free_bytes(self._directory / held, LOW_SPACE_RESERVES):
             return
         await TRASH.until_empty()
@@ -411,7 +442,7 @@ class CopyStore:
         return size or 0
 
     async def forget(self, volume: str) -> None:
-        """Like `remove`, for a caller that holds the volume."""
+        """Removes all copies of a volume. Unlike with `remove`, the caller is inside `hold` already."""
         self._moments.pop(volume, None)
         self._spares.pop(volume, None)
         self._sessions.pop(volume, None)
@@ -420,7 +451,8 @@ class CopyStore:
 
 
 def _free_bytes(place: Path, reserves: int) -> float:
-    """The free bytes of a disk beyond so many times its reserve. 0 also if it lacks inodes."""
+    """The free bytes of the disk of `place`, minus `reserves` times its reserved space. 0 if it is short of bytes or
+    inodes."""
     disk = os.statvfs(place)
     if disk.f_favail < reserves * min(disk.f_files * RESERVE, MAX_RESERVED_INODES):
         return 0
@@ -428,7 +460,9 @@ def _free_bytes(place: Path, reserves: int) -> float:
 
 
 async def _size(copy: Path) -> int:
-    """Bytes of a finished copy, with a block for each name so that empty files count. Raises OSError or SwarmError."""
+    """The size of a finished copy in bytes. Each name adds 4 KiB, so that empty files have a size too.
+
+    Raises OSError or SwarmError."""
     with suppress(FileNotFoundError, ValueError):
         return int((copy / _SIZE).read_text())
     found = await run(["find", copy / _CONTENT, "-printf", r"%b\n"], timeout=SYNC_TIMEOUT, check=False)
@@ -439,18 +473,18 @@ async def _size(copy: Path) -> int:
 
 async def _remove_copy(copy: Path) -> None:
     with suppress(OSError):
-        (copy / _ABOUT).unlink()  # first, so that a part of it never counts as a copy
+        (copy / _ABOUT).unlink()  # first, so that a half-removed copy is never taken for a whole one
     await remove_tree(copy)
 
 
 def copied_to(volume: types.Volume) -> tuple[str, ...]:
-    """The ids of the nodes that get copies: those that hold one, and the one that the volume moves to."""
+    """The ids of the nodes to which the volume is copied: those that keep a copy, and the destination of a move."""
     ids = [copy.node_id for copy in volume.copies] + [volume.home.next_node_id]
     return tuple(id_ for id_ in dict.fromkeys(ids) if id_ and id_ != volume.home.node_id)
 
 
 def read_about(path: Path) -> About | None:
-    """Reads the metadata of a volume's contents. None if they have none."""
+    """Reads the metadata file of a volume or a copy. None if the file is missing or unreadable."""
     try:
         return About.FromString(path.read_bytes())
     except OSError, DecodeError:

@@ -1,6 +1,8 @@
-"""Removes the anonymous volumes that the managers have discarded, and those that are set aside and may go now.
+"""Removes the anonymous volumes that are no longer needed.
 
-A volume that is set aside stays for `SET_ASIDE_FOR`, unless its disk runs short. Then the least valuable ones go first.
+The managers list two kinds on the node's object. A *discarded* volume is removed as soon as no container uses it. A
+volume that is *set aside* stays for `SET_ASIDE_FOR` seconds, unless its disk is low on space. Then the oldest go first,
+but those that a slot's next task would have waited for go last.
 """
 
 import asyncio
@@ -33,6 +35,8 @@ class Discarder:
         self._changed = Pulse()
 
     def use(self, node: Node) -> None:
+        """Takes the lists of discarded and set-aside volumes from the node's object, and wakes the loop if they have
+        changed."""
         wanted = set(node.discarded), list(node.set_aside)
         if wanted != (self._discarded, self._set_aside):
             self._discarded, self._set_aside = wanted
@@ -45,7 +49,7 @@ class Discarder:
         self._changed.beat()
 
     async def run(self) -> None:
-        """Removes these volumes when nothing uses them, until cancelled."""
+        """Removes discarded and expired anonymous volumes when no container uses them, until cancelled."""
         while True:
             changed, unwanted = self._changed.upcoming, self._unwanted()
             while (self._discarded or self._set_aside) and (name := await asyncio.to_thread(next, unwanted, "")):
@@ -59,7 +63,9 @@ class Discarder:
             await asyncio.sleep(PAUSE)
 
     def _unwanted(self) -> Iterator[str]:
-        """Yields each volume only when the one before is gone, because that may have made room. Reads files."""
+        """Yields the names of the volumes to remove now. Reads files.
+
+        The caller removes each volume before it asks for the next, because that may free enough space."""
         yield from filter(self._is_unused, sorted(self._discarded))
         for each in sorted(self._set_aside, key=lambda each: (each.binds, seconds_of(each.since))):
             name, has_expired = each.volume.name, self._clock.wall() >= seconds_of(each.since) + SET_ASIDE_FOR
@@ -73,7 +79,7 @@ class Discarder:
         return bool(owner_of_anonymous(name)) and self._store.knows(name) and not self._store.users(name)
 
     def _stays_short(self, name: str) -> bool:
-        """Whether the volume's disk is short even after the trash was emptied."""
+        """Whether the volume's disk is low on space, even after this call has emptied the trash."""
         if self._is_disk_short(name):
             TRASH.empty()
         return self._is_disk_short(name)

@@ -16,7 +16,7 @@ from swarm.host.paths import exists
 
 
 class ExpectedVolumes:
-    """The markers in one directory."""
+    """The names of the volumes that must exist on this node, stored as empty marker files in `directory`."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -30,7 +30,8 @@ class ExpectedVolumes:
         return exists(self._directory / name)
 
     async def discard(self, name: str) -> bool:
-        """Allows the volume to be created empty. Returns whether it was expected. Raises OSError."""
+        """Removes the volume's marker, so that the volume may be created empty. Returns whether it had one. Raises
+        OSError."""
         if found := name in self:
             await run_shielded(asyncio.to_thread(durable.remove, self._directory / name))
         return found

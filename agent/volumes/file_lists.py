@@ -43,7 +43,8 @@ comm -z -3 "$3.wanted" "$3.found" > "$3"
 
 
 async def write_list(source: Path, settled: Settled, listing: IO[bytes]) -> None:
-    """Replaces the content of `listing`. Raises SwarmError."""
+    """Writes the list of all files below `source` to the file `listing`, and replaces what that had. Raises
+    SwarmError."""
     words = *_LISTING, "list", str(source), str(listing.fileno()), repr(settled.before), *map(str, settled.but)
     done = await run(words, timeout=TIMEOUT, check=False, pass_fds=[listing.fileno()])
     if done.exit_code != 0:
@@ -51,9 +52,10 @@ async def write_list(source: Path, settled: Settled, listing: IO[bytes]) -> None
 
 
 async def read_files[T](path: Path, read: Callable[[Callable[[], Iterable[bytes]]], T]) -> T:
-    """Lists a directory or a single file once, and returns what `read` makes of that. Raises OSError, SwarmError.
+    """Lists a directory or a single file once, passes the list to `read`, and returns its result. Raises OSError,
+    SwarmError.
 
-    `read` gets a function that returns the records, so that it can go through them several times."""
+    `read` gets a function that returns the list's records, so that it can iterate over them several times."""
     settled = Settled(math.inf)
     if not await asyncio.to_thread(path.is_dir):
         only = record_of(b"", await asyncio.to_thread(path.stat), settled).removesuffix(b"\0")
@@ -64,7 +66,8 @@ async def read_files[T](path: Path, read: Callable[[Callable[[], Iterable[bytes]
 
 
 async def largest_files(source: Path, min_bytes: int, count: int) -> list[bytes]:
-    """The relative paths of large regular files that have one name."""
+    """The relative paths of the `count` largest regular files with at least `min_bytes`. Files with hard links are left
+    out."""
     words = "find", source, "-xdev", "-type", "f", "-links", "1", "-size", f"+{min_bytes - 1}c", "-printf", r"%s %P\0"
     found = (each.split(b" ", 1) for each in (await run(words, timeout=TIMEOUT, check=False)).stdout.split(b"\0")[:-1])
     return [path for _, path in heapq.nlargest(count, found, key=lambda each: (int(each[0]), each[1]))]
@@ -74,7 +77,9 @@ async def largest_files(source: Path, min_bytes: int, count: int) -> list[bytes]
 async def comparing(
     source: Path, listing: IO[bytes], share_bytes: int = SHARE_BYTES
 ) -> AsyncIterator[Callable[[], Awaitable[list[bytes]]]]:
-    """Provides a function that returns the paths of the list that have changed or are gone. Both raise OSError."""
+    """Starts processes that compare `source` with the file list `listing`, and yields a function that queries them.
+
+    That function returns the listed paths that have changed or are gone. Starting and querying both raise OSError."""
     cores, pipe = len(os.sched_getaffinity(0)), asyncio.subprocess.PIPE
     shares = min(cores, MAX_SHARES, 1 + os.fstat(listing.fileno()).st_size // share_bytes)
     async with AsyncExitStack() as stack:
@@ -105,7 +110,7 @@ async def _changed(processes: Sequence[asyncio.subprocess.Process]) -> list[byte
 
 
 def packed(listing: IO[bytes]) -> Iterator[bytes]:
-    """A list in compressed chunks."""
+    """Yields the file list in compressed chunks."""
     for offset in range(0, os.fstat(listing.fileno()).st_size, _CHUNK_BYTES):
         yield zlib.compress(os.pread(listing.fileno(), _CHUNK_BYTES, offset), 1)
 
@@ -119,9 +124,11 @@ def unpacked(chunk: bytes) -> bytes:
 
 
 async def take_list(new: Path, last: Path, trees: Sequence[Path]) -> None:
-    """Marks the files in `trees` whose versions differ between two lists. Then `new` replaces `last`.
+    """Compares the file list `new` with the list `last`, and then replaces `last` with it. Raises OSError or
+    SwarmError.
 
-    Raises OSError or SwarmError."""
+    If a file has changed but kept its mtime, rsync would skip it. So its mtime in each of the `trees` is moved back by
+    a nanosecond."""
     changes = new.with_suffix(".changed")
     words = "/bin/sh", "-c", _NEW_RECORDS, "sh", last.name, new.name, changes.name
     try:
@@ -154,7 +161,9 @@ def _mark(changes: Path, trees: Sequence[Path]) -> None:
 
 
 async def match_list(listing: Path, tree: Path) -> None:
-    """Removes from `tree` what the list lacks. Raises Conflict if the rest differs from the list, or another SwarmError."""
+    """Removes the files from `tree` that are not in the file list.
+
+    Raises Conflict if a listed file is missing, or has another type or mtime. Also raises other SwarmErrors."""
     differences = listing.with_suffix(".differences")
     try:
         words = "/bin/sh", "-c", _DIFFERENCES, "sh", listing.name, tree.absolute(), differences.name
@@ -170,7 +179,9 @@ async def match_list(listing: Path, tree: Path) -> None:
 
 
 def _remove_files(differences: Path, tree: Path) -> list[Path]:
-    """Returns the directories that must go too. `comm` indents the records that only the tree has."""
+    """Removes the files that only `tree` has, and returns the directories that only `tree` has.
+
+    `differences` is the output of `comm`, which indents these records. Raises Conflict if any other record is in it."""
     for record in _records(differences):
         if not record.startswith("\t"):
             raise Conflict(f"the copy lacks the current {record.partition(' ')[2]!r}")

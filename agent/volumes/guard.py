@@ -47,6 +47,7 @@ _STOP_SIGNALS = (
 
 
 class GuardedLease(NamedTuple):
+    """A container's parent cgroup, and the time (CLOCK_BOOTTIME) at which its lease expires."""
     cgroup_parent: str
     until: float
 
@@ -56,7 +57,7 @@ def now() -> float:
 
 
 def read(run: Path) -> dict[str, GuardedLease]:
-    """The entries by container id."""
+    """Reads the leases from the file in the directory `run`. The keys are container ids."""
     try:
         return {id_: GuardedLease(*entry) for id_, entry in json.loads((run / FILE).read_text()).items()}
     except FileNotFoundError:
@@ -64,7 +65,7 @@ def read(run: Path) -> dict[str, GuardedLease]:
 
 
 def has_expired(run: Path, container_id: str) -> bool:
-    """Whether the guard kills this container."""
+    """Whether the container's lease has expired, so that the guard process kills it."""
     entry = read(run).get(container_id)
     return entry is not None and entry.until <= now()
 
@@ -74,14 +75,14 @@ def has_processes(container_id: str, entry: GuardedLease) -> bool:
 
 
 def write(run: Path, entries: Mapping[str, GuardedLease]) -> None:
-    """Replaces the file in one step. Raises OSError."""
+    """Atomically replaces the file of leases in the directory `run`. Raises OSError."""
     new = run / f"{FILE}.new"
     new.write_text(json.dumps(entries))
     new.rename(run / FILE)
 
 
 def is_running(run: Path) -> bool:
-    """Whether a guard watches the file."""
+    """Whether a guard process is running for the directory `run`."""
     with (run / LOCK).open("a") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -91,7 +92,10 @@ def is_running(run: Path) -> bool:
 
 
 async def guard(run: Path, is_asked_to_stop: Callable[[], bool] = lambda: False) -> None:
-    """Runs until the file has no entries, or until it is asked to stop and has nothing left to kill."""
+    """Kills the containers whose leases have expired, until the file of leases is empty.
+
+    If `is_asked_to_stop`, it returns earlier: when all leases have expired, and their containers have no processes
+    left."""
     host = cgroups.hierarchies()
     while entries := read(run):
         is_needed = False

@@ -1,7 +1,9 @@
-"""Records the version of each volume of this node (`swarm.rules.volume_versions`), in `.NAME.about` beside the volume.
+"""Records the version of each volume of this node, in the file `.NAME.about` beside the volume.
 
-A new version is on the disk before the writes that it stands for. Contents that never had a primary node are never
-copied, so their version does not advance. All methods read or write files; those that write raise OSError.
+A version says which writes the files have (`swarm.rules.volume_versions`). It consists of branches, each with a
+position that rises with writes. A new version is on the disk before the writes that it stands for. A volume that never
+had a primary node is never copied, so its version does not advance. All methods read or write files; those that write
+raise OSError.
 """
 
 import secrets
@@ -47,12 +49,15 @@ class VersionHistory:
         return [about for file, about in self._stored.all().items() if file.startswith(".")]
 
     def read_again(self) -> None:
-        """Lets `all` notice what other programs have changed."""
+        """Reloads the cache behind `all` from the disk, because other programs may have changed the files."""
         self._stored.clear()
         self.all()
 
     def reported(self, name: str, about: About, *, in_use: bool) -> Contents:
-        """The contents for the managers. Reports are rare, so one of a volume in use must stay ahead of all its copies."""
+        """Builds the report of a volume's version for the managers.
+
+        Reports are rare, and a volume in use must never seem older than its copies. So its position is reported as
+        `OPEN`, which is ahead of all others."""
         report = volume_versions.summary(name, about)
         report.compared = about.compared
         branch, _ = self._tips.get(name, (0, 0))  # not its position, which another thread may be raising
@@ -75,23 +80,24 @@ class VersionHistory:
                 self._stored.forget(self._file(name).name)
 
     def ensure(self, name: str) -> None:
-        """Gives a version to contents that have no metadata."""
+        """Gives the volume a first version, if it has neither a version nor an id from the managers."""
         with self.changing(name) as about:
             if not about.volume_id and not volume_versions.has_version(about):
                 self._advance(name, about)
 
     def before_writes(self, name: str) -> None:
-        """Gives the volume a new version, if it needs one.
+        """Advances the volume's version. Call this before a container starts that may write to the volume.
 
-        Call this before a container that may write to the volume starts."""
+        A volume that never had a primary node only gets its first version."""
         with self.changing(name) as about:
             if about.volume_id or not about.version.branches:
                 self._advance(name, about)
 
     def before_copy(self, name: str, *, in_use: bool) -> About:
-        """Returns the metadata for a copy or a backup. Call this before its files are read.
+        """Returns the metadata, with the version, that a copy or a backup gets. Call this before the files are read.
 
-        If containers use the volume, the result is ahead of all earlier states, and the volume is ahead of the result."""
+        If the volume is `in_use`, its version advances both before and after. So the result is newer than all earlier
+        copies, and older than the volume."""
         with self.changing(name) as about:
             if in_use or not about.version.branches:
                 self._advance(name, about)
@@ -101,7 +107,10 @@ class VersionHistory:
             return label
 
     def restored(self, name: str, backup: Contents | None, latest: Contents | None) -> None:
-        """Records a restore, which counts as a write. The operator has then chosen `backup` over `latest`."""
+        """Advances the version after a restore, and starts a new branch for it.
+
+        The new version includes the writes of `backup`, the restored backup. It also supersedes `latest`, the newest
+        backup, because the operator has chosen `backup` instead."""
         with self.changing(name) as about:
             self._ensure_term(about)
             if backup is not None:
@@ -112,24 +121,30 @@ class VersionHistory:
             self._advance(name, about)
 
     def supersede(self, name: str, terms: Sequence[Term]) -> None:
-        """Records that a volume without a primary node replaces the contents of `terms`."""
+        """Records that this volume, which has no primary node, replaces all contents whose versions have one of these
+        `terms`.
+
+        A term names the decision, such as a move or a promotion, that put those contents into use."""
         with self.changing(name) as about:
             if not all(volume_versions.supersedes(about.version, term) for term in terms):
                 own = Term(series=self._new_id(), number=1)
                 about.version.CopyFrom(volume_versions.in_term(about.version, own, terms))
 
     def note_compared(self, name: str, version: ContentsVersion) -> None:
-        """Records that the successor of the contents of this version has their files. The next write ends that."""
+        """Records that a comparison has found this volume's files intact in the contents that replaced it.
+
+        It does nothing if the volume no longer has this `version`. The next write clears the mark."""
         with self.changing(name) as about:
             if about.version.branches and about.version.branches == version.branches:
                 about.compared = True
 
     def fork(self, name: str) -> None:
-        """Puts the next position of the volume on a new branch."""
+        """Makes the volume's next version start a new branch, so that it cannot repeat a version that exists
+        elsewhere."""
         self._tips.pop(name, None)
 
     def forget(self, name: str) -> None:
-        """Removes the metadata of contents that are gone."""
+        """Removes the version file of a volume whose files are gone."""
         self._file(name).unlink(missing_ok=True)
         self._stored.forget(self._file(name).name)
         self._tips.pop(name, None)

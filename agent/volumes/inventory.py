@@ -1,7 +1,7 @@
 """Lists the volumes of this node, and reads and writes the records about them.
 
 A volume is the directory STATE/volumes/NAME. Beside it, `.NAME.spec` holds its options, and empty files note when it was last
-used and how it came to be. This module takes no locks, and changes no volume's contents: `store` does that.
+used and how it was created. This module takes no locks, and changes no volume's contents: `store` does that.
 """
 
 import asyncio
@@ -53,14 +53,17 @@ class VolumeInventory(VolumeUses):
         return plugin_of(self._spec(name))
 
     def bound_path(self, spec: types.VolumeSpec) -> str:
-        """The directory of the host that a mount with this spec would get, if any."""
+        """The host directory that a mount with this spec would bind. Empty if there is none.
+
+        A spec without options gets those of the existing volume."""
         return bound_path(spec if spec.options else self._spec(spec.name))
 
     def labels(self, name: str) -> dict[str, str]:
         return dict(self._spec(name).labels)
 
     def created_at(self, name: str) -> float:
-        """When the volume had got the image's files, by the clock of its file system. 0 if that is not known."""
+        """When the volume was created and filled from the image, by the clock of its file system. 0 if that is not
+        known."""
         with suppress(FileNotFoundError):
             return self._spec_file(name).stat().st_mtime
         return 0.0
@@ -75,7 +78,9 @@ class VolumeInventory(VolumeUses):
         return is_named(name) and exists(self._used_file(name))
 
     def used(self) -> list[types.UsedVolume]:
-        """The named volumes with data of their own, the last used first. Reads files."""
+        """Describes the named volumes that store data on this node, the most recently used first. Reads files.
+
+        Caches are left out, and so are volumes whose files are on a file server, in a plugin or at a host path."""
         found = []
         names = list(filter(_REPORTED.fullmatch, self._names()))
         users = self.all_users() if names else {}
@@ -91,23 +96,30 @@ class VolumeInventory(VolumeUses):
         return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)
 
     def without_files(self) -> list[str]:
-        """The `used` volumes that are empty at this moment, even if tasks use them. Reads files."""
+        """The names of the named data volumes that are empty at this moment, even if tasks use them. Reads files."""
         return [each.name for each in self.used() if is_empty(self.path(each.name))]
 
     def has_no_files(self, name: str, subpath: str = "") -> bool:
-        """Whether the volume is a directory of this node, and has no files, or none at the subpath. Reads files."""
+        """Whether the volume is a plain directory of this node that is empty, or has nothing at `subpath`. Reads
+        files."""
         with suppress(OSError):
             path = self.path(name)
             return self.is_directory(name) and (is_empty(path) or (bool(subpath) and has_nothing_at(path, subpath)))
         return False
 
     def differing_files(self, name: str) -> list[str]:
-        """The volumes with versions of this volume's files that comparisons have set aside. Reads files."""
+        """The names of the volumes `NAME.before-TIME` that keep files in which this node's copy differed from the
+        volume.
+
+        A comparison saves those files before it repairs the copy. Reads files."""
         earlier = (each for each in self._names() if each.rpartition(".")[0] == name)
         return [each for each in earlier if DIFFERING_LABEL in self._spec(each).labels]
 
     async def listed(self, *, sizes: bool, only: str = "") -> Sequence[control.VolumeOnNode]:
-        """Every volume of the node, or `only` the one with that name. `tasks` holds ids."""
+        """Describes every volume of the node, or `only` the one with that name. With `sizes`, it also counts their
+        bytes.
+
+        The field `tasks` has the ids of the containers that use a volume."""
         names, users = await asyncio.to_thread(lambda: (self._names(), self.all_users()))
         names = [name for name in names if only in ("", name)]
         found, counted = [], await self._sizes(names) if sizes else {}
@@ -135,7 +147,10 @@ class VolumeInventory(VolumeUses):
         return None
 
     async def _sizes(self, names: Sequence[str]) -> Mapping[str, int | None]:
-        """`size` of many volumes. If they take long together, each gets its own time, so that a huge one hides no other."""
+        """The size of each volume in bytes, except for volumes of plugins.
+
+        If one joint count times out, each volume is counted with its own timeout. So a huge volume does not hide the
+        other sizes."""
         local = [name for name in names if not self.plugin_of(name)]
         with suppress(DeadlineExceeded):
             sizes = await tree_sizes([self.path(name) for name in local], timeout=JOINT_COUNT_TIMEOUT, rule="apart")
@@ -173,7 +188,7 @@ class VolumeInventory(VolumeUses):
         return self._directory / f".{name}.restored-empty"
 
     def _written_at(self, name: str) -> float:
-        """The last sign of use: the noted time, or a later change of a file."""
+        """Estimates when the volume was last used: the recorded time, or the ctime of a file if that is later."""
         newest, root = 0.0, self.path(name)
         with suppress(OSError):  # another container may remove files meanwhile
             newest = self._used_at(name)

@@ -39,12 +39,14 @@ def needs_lease(volume: types.Volume) -> bool:
 
 
 class Leases:
-    """Holds this node's leases for volumes and tasks.
+    """Holds this node's leases. A lease is the managers' permission, for a limited time, to use a volume or run a task.
 
-    `volumes` returns the volumes whose primary node is this one, `tasks` whether each task still needs its lease,
-    `users` the containers that use each volume, by its name, and `parent_of` the parent cgroup of a container.
-    `on_first` is called when a volume has got its first lease: the managers let it fail over only after this node has
-    reported that."""
+    * `volumes` returns the volumes whose primary node is this one.
+    * `tasks` returns for each task id whether the task still needs its lease.
+    * `users` returns for each volume name the containers that use the volume.
+    * `parent_of` returns the parent cgroup of a container.
+    * `on_first` is called when a volume gets its first lease. The managers let the volume fail over only after this
+      node has reported that."""
 
     def __init__(
         self,
@@ -78,9 +80,11 @@ class Leases:
         self._guard_failed = asyncio.Event()
 
     def request(self) -> int:
-        """The number for a heartbeat that is sent now. 0 if this node needs no lease.
+        """Starts a request for leases, and returns its number for the next heartbeat. Returns 0 if this node needs no
+        lease.
 
-        Forgets the leases of volumes whose failover was turned off, because nothing kills their containers any more."""
+        It also forgets the leases of volumes whose failover was turned off, because nothing kills their containers any
+        more."""
         for volume in self._volumes():
             if not needs_lease(volume):
                 self._until.pop(volume.id, None)
@@ -101,11 +105,10 @@ class Leases:
         return {id_ for id_, needs in self._tasks().items() if needs}
 
     async def answered(self, response: dispatcher.Leases) -> bool:
-        """Takes the leases that the managers have granted.
+        """Records the leases that the managers have granted. Returns whether they refused to renew a lease that is
+        still valid.
 
-        A lease counts from the moment when this node asked for it, however late the response arrives.
-
-        Returns whether the managers have refused a lease that still lasts."""
+        A lease starts at the time when this node asked for it, however late the response arrives."""
         sent = self._asked.get(response.request)
         if sent is None:
             return False
@@ -122,14 +125,14 @@ class Leases:
         return any(self._until.get(id_, 0.0) > self._now() for id_ in self._needed() - granted)
 
     def holds(self, volume_id: str) -> bool:
-        """Whether containers that use the volume are killed when this node's lease expires."""
+        """Whether this node has got a lease for the volume. Its containers are then killed when that lease expires."""
         return volume_id in self._until
 
     async def admit(self, name: str) -> None:
-        """Makes sure that this node has the volume's lease, if it needs one.
+        """Waits until this node has the volume's lease, if the volume needs one. Raises NoLease after a timeout, or if
+        the volume is leaving this node.
 
-        Call this after a container was recorded as a user of the volume, and before it starts. Raises NoLease if this
-        node has no lease."""
+        Call this after a container was recorded as a user of the volume, and before it starts."""
         volume = next((each for each in self._volumes() if each.spec.name == name), None)
         if volume is None or not needs_lease(volume):
             return
@@ -142,9 +145,9 @@ class Leases:
         await self._granted.wait_until(lambda: self._lasts(task_id))
 
     async def admit_task(self, task_id: str) -> None:
-        """Lets a task start under its lease.
+        """Waits until the task has its lease. Raises NoLease after a timeout.
 
-        Call this before the container of a task with a lease starts. Raises NoLease if the task has no lease."""
+        Call this before the container of a task starts that needs a lease."""
         await self._admit(task_id, "run the task, which could be running elsewhere")
 
     async def _admit(self, id_: str, purpose: str) -> None:
@@ -156,7 +159,8 @@ class Leases:
         return self._until.get(id_, 0.0) >= self._now() + MIN_REMAINING
 
     async def run(self) -> None:
-        """Removes containers that are gone from the guard's list, and starts a guard that has died."""
+        """Keeps the list of the guard process up to date, and restarts that process if it has died. Runs until
+        cancelled."""
         async with first_failure() as group:
             group.create_task(self._stand_in_for_guard())
             while True:
@@ -214,10 +218,11 @@ def entries_of(
     before: Mapping[str, guard.GuardedLease],
     parent_of: Callable[[str], str],
 ) -> dict[str, guard.GuardedLease]:
-    """The guard's new entries. `before` are its current ones.
+    """Computes the new list for the guard process: when each container must be killed. `before` is the current list.
 
-    A container stays listed until it is gone, also if its volume has left this node, or this process does not know its task.
-    It is no longer listed if it needs no lease any more. A lease from an earlier agent process keeps its time."""
+    A container stays listed until it is gone, even if its volume has left this node or this process does not know its
+    task. A container that no longer needs a lease is dropped. A lease from an earlier agent process keeps its expiry
+    time."""
     existing = {id_ for ids in users.values() for id_ in ids}
     unknown = {id_: entry for id_, entry in before.items() if id_ not in needs}
     entries = {id_: entry for id_, entry in unknown.items() if id_ in existing or guard.has_processes(id_, entry)}

@@ -4,7 +4,8 @@ A list has one record `VERSION TIME PATH` for each name, ended by a zero byte. P
 path. VERSION is the inode and its ctime, which no process can set. TIME is the mtime of a regular file, or else the letter of
 the file's type, as `find` prints them.
 
-A file that is not settled (`capture.settle`) can change even without a new ctime. It has a new random VERSION in each list.
+A file is *settled* if any further change must give it a new ctime (`capture.settle`). A file that was written very
+recently is not. It has a new random VERSION in each list, so it always appears to have changed.
 
 The work on each file runs in separate processes (`main`), so that several cores can share it.
 
@@ -23,7 +24,7 @@ GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
 class Settled(NamedTuple):
-    """Says which files cannot change without a new ctime. By default, none."""
+    """Says which files are settled: any further change gives them a new ctime. By default, no file is settled."""
 
     before: float = 0.0  # those with a lower ctime
     but: frozenset[int] = frozenset()  # except these inodes, in which a write may still be running
@@ -33,9 +34,10 @@ class Settled(NamedTuple):
 
 
 class Tree:
-    """Opens the directories of a volume. A container cannot lead it outside by exchanging one for a symbolic link.
+    """Opens the directories below a volume's root without following symbolic links.
 
-    It keeps the last directory and its parents open, so it does not notice if they move."""
+    So a container cannot redirect it out of the volume by replacing a directory with a link. It keeps the last
+    directory and its parents open, so it does not notice if they move."""
 
     def __init__(self, root: str) -> None:
         self._names: list[bytes] = []
@@ -49,7 +51,9 @@ class Tree:
             os.close(handle)
 
     def directory(self, path: bytes) -> int | None:
-        """A descriptor that is valid until the next call. None if there is no such directory. Raises OSError."""
+        """Opens the directory at the relative `path`. None if there is no such directory. Raises OSError.
+
+        The descriptor is valid until the next call."""
         names = path.split(b"/") if path else []
         while self._names != names[: len(self._names)]:
             self._names.pop()
@@ -90,7 +94,7 @@ class Tree:
 
 
 def split(path: bytes) -> tuple[bytes, bytes]:
-    """The parent and the last name."""
+    """Splits a relative path into its parent and its last component. The root's last component is `.`."""
     parent, _, name = path.rpartition(b"/")
     return parent, name or b"."
 
@@ -122,7 +126,7 @@ def record(path: bytes, status: os.stat_result, settled: Settled) -> bytes:
 
 
 def records(descriptor: int) -> Iterator[bytes]:
-    """The records of a file, without their zero bytes."""
+    """Yields the records of the file list that is open as `descriptor`, without their terminating zero bytes."""
     rest, offset = b"", 0
     while chunk := os.pread(descriptor, _CHUNK_BYTES, offset):
         offset += len(chunk)
@@ -131,7 +135,9 @@ def records(descriptor: int) -> Iterator[bytes]:
 
 
 def _list(root: str, settled: Settled) -> Iterator[bytes]:
-    """What vanishes meanwhile is left out. Its directory then has a new version."""
+    """Yields a record for the root and for everything below it.
+
+    A file that vanishes meanwhile is left out. Its directory then has a new ctime."""
     with Tree(root) as tree:
         yield record(b"", os.stat(root), settled)  # noqa: PTH116
         for path, status in tree.walk():
@@ -142,7 +148,7 @@ type _Known = dict[bytes, list[tuple[bytes, int, int]]]  # directory → name, i
 
 
 def _share(descriptor: int, index: int, shares: int) -> _Known:
-    """One of several equal parts of a list."""
+    """Loads part number `index` of a file list that is divided into `shares` equal parts, one for each process."""
     known: _Known = {}
     for number, each in enumerate(records(descriptor)):
         if number // 1000 % shares == index:

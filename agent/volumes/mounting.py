@@ -30,9 +30,9 @@ log = logging.getLogger(__name__)
 
 
 def check_same(wanted: VolumeSpec, existing: VolumeSpec, *, is_lenient: bool) -> None:
-    """Raises FailedPrecondition if the existing volume of this name differs from the wanted one.
+    """Raises FailedPrecondition if the existing volume has another driver or other options than the wanted one.
 
-    `is_lenient`: other options get only a warning, and the volume is used as it is, as in Docker."""
+    If `is_lenient`, other options only cause a warning, and the volume is used as it is, as in Docker."""
     if not (found := differences(wanted, existing)):
         return
     problem = f"the volume {wanted.name} exists on this node with {found}"
@@ -144,5 +144,5 @@ async def fill_if_empty(image: Path, target: Path) -> None:
 
 
 async def fill(image: Path, target: Path) -> None:
-    """Copies the content of a directory, and its own owner and mode."""
+    """Copies the content of the directory `image` into `target`. `target` also gets the owner and mode of `image`."""
     await run(["cp", "-a", f"{image}/.", target], timeout=COPY_TIMEOUT)

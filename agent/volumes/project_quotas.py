@@ -26,9 +26,10 @@ _FIRST_PROJECT = 1 << 30  # administrators choose small ids
 
 
 def limit_size(directory: Path, limit: int) -> int | None:
-    """Returns the bytes in use, or None if the filesystem has no project quotas. A limit of 0 removes it.
+    """Limits the directory to `limit` bytes. A limit of 0 removes the quota.
 
-    The first call for a directory visits all its files."""
+    Returns the bytes in use, or None if the file system has no project quotas. The first call for a directory visits
+    all its files."""
     with suppress(OSError), _opened(directory) as root:
         project = _FIRST_PROJECT + os.fstat(root).st_ino % _FIRST_PROJECT
         _quotactl(root, _SET_QUOTA, project, _QUOTA.pack(-(-limit // 1024), *[0] * 7, _HAS_BLOCK_LIMITS))
@@ -40,9 +41,9 @@ def limit_size(directory: Path, limit: int) -> int | None:
 
 
 def _join_all(root: int, project: int) -> None:
-    """Puts all files and directories of a tree into the project.
+    """Assigns all files and directories of a tree to the quota project.
 
-    The root comes last, so the next call repeats an interrupted one."""
+    The root comes last, so `limit_size` repeats the work if it was interrupted."""
     for _, directories, files, parent in os.fwalk(".", dir_fd=root):
         for name in (*directories, *files):
             with suppress(OSError):  # a container may remove it meanwhile

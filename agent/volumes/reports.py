@@ -43,6 +43,7 @@ class VolumeReporter:
     _changed: Pulse = field(default_factory=Pulse, init=False)
 
     def changed(self) -> None:
+        """Withdraws the current report, because a volume has changed, and wakes the loop to make a new one."""
         self.report(VolumeReport())
         self._changed.beat()
 

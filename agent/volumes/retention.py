@@ -1,8 +1,10 @@
-"""Decides which earlier copies of a volume a node keeps, so that a deletion is not final at once. Pure.
+"""Decides which earlier copies of a volume a node keeps, so that deleted files can still be recovered. Pure.
 
-* One copy is always at least an hour old, or is the first. So whenever files are deleted, a copy from before stays for an hour.
-* Another one waits to take its place. So the old one is rarely more than two hours old.
-* If a volume shrinks a lot, the copy from just before stays for an hour too. It has the latest writes before an `rm -rf`.
+* The newest copy that is at least an hour old stays. If none is that old, the oldest stays. So whenever files are
+  deleted, a copy from before stays for an hour.
+* A younger copy stays too, and later replaces that old one. So the old one is rarely more than two hours old.
+* If a volume shrinks a lot, the copy from just before stays for an hour too. It has the latest writes before an `rm
+  -rf`.
 
 Each copy takes the space of the files that changed since, so there are only a few.
 """
@@ -24,7 +26,7 @@ class Earlier:
 
 
 def kept(copies: Sequence[Earlier], now: float) -> set[Earlier]:
-    """The earlier copies that stay. There is at least one. `now`: the moment that the complete copy shows."""
+    """Selects the earlier copies to keep. At least one is kept. `now` is the time of the newest complete copy."""
     copies = sorted(copies)
     old = next((each for each in reversed(copies) if now - each.contents_at >= KEPT_FOR), copies[0])
     waiting = [each for each in copies if each > old and abs(each.contents_at - old.contents_at) >= KEPT_FOR]

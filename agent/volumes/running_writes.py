@@ -1,11 +1,11 @@
-"""Deals with writes that have begun but not completed.
+"""Finds and waits for writes that have begun but not completed.
 
-Linux sets a file's ctime when a write begins, and a sync does not wait for the write. This module finds the files that may
-have one among the descriptors of all processes.
+Linux sets a file's ctime when a write begins, and a sync does not wait for the write. This module looks through the
+descriptors of all processes for files that may have a running write.
 
-* A synchronous write holds the lock of its inode, so it can be waited for.
-* An asynchronous direct write (AIO, io_uring) does not, and Linux shows nowhere that it still runs. So a file that is open
-  with O_DIRECT counts as being written for some time after each change.
+* A synchronous write holds the lock of its inode, so this module waits for that lock.
+* An asynchronous direct write (AIO, io_uring) does not, and Linux shows nowhere that it still runs. So if a file is
+  open with O_DIRECT, this module assumes that a write runs for some time after each change.
 """
 
 import ctypes
@@ -44,7 +44,8 @@ def await_writes(directory: Path, began_before: float, direct_since: float) -> f
 
 
 class _SharedScans:
-    """Lets the threads that arrive during a scan share the next one, because a drain copies many volumes at once."""
+    """Scans /proc for open files. Threads that arrive during a scan share the next one, because a drain copies many
+    volumes at once."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

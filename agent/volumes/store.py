@@ -59,7 +59,8 @@ _NOT_INHERITED = (FRESH_LABEL, "com.docker.compose.", "com.docker.volume.")  # a
 
 @dataclass(frozen=True)
 class SwarmHooks:
-    """What the store needs from the swarm. The defaults apply while this node is in none."""
+    """The callbacks through which the volume store reaches the swarm. The defaults apply while this node is in no
+    swarm."""
 
     node_id: str = ""
     epoch: Callable[[], int] = lambda: 0
@@ -71,7 +72,9 @@ class SwarmHooks:
 
 
 class VolumeStore(VolumeInventory):
-    """The volumes of tasks and of standalone containers. `kill` is for containers that have lost a plugin's volume."""
+    """Creates, mounts, replaces and removes the volumes of tasks and of standalone containers.
+
+    `kill` kills a container that has lost the mount of a plugin's volume."""
 
     def __init__(
         self,
@@ -82,7 +85,7 @@ class VolumeStore(VolumeInventory):
         kill: Kill = lambda _: asyncio.sleep(0),
         emit: Callable[[str, str, str, Mapping[str, str]], None] = lambda *_: None,
     ) -> None:
-        """`emit` is that of the node's `EventFeed`."""
+        """`emit` publishes an event, such as the creation of a volume, to the node's `EventFeed`."""
         super().__init__(directories)
         self._emit = emit
         self._release_timeout = release_timeout
@@ -103,7 +106,8 @@ class VolumeStore(VolumeInventory):
 
     @asynccontextmanager
     async def in_swarm(self, hooks: SwarmHooks) -> AsyncIterator[None]:
-        """Connects the store to the node's membership for the duration of the block."""
+        """Uses these callbacks to the swarm while the block runs. Afterwards the store again works as on a host in no
+        swarm."""
         self.swarm = hooks
         try:
             yield
@@ -122,9 +126,12 @@ class VolumeStore(VolumeInventory):
         mode: int = 0,
         is_new: bool = True,
     ) -> None:
-        """Makes the volume `spec.name` ready for a container. A new one is filled with the directory `image`, with that
-        directory's owner and mode, unless `mode` is set. `writes`: the container is about to start, and may write to it.
-        Unless the container `is_new`, it has had the volume since it was created. Raises SwarmError."""
+        """Makes the volume `spec.name` ready for a container: creates it if it is missing, and mounts it. Raises
+        SwarmError.
+
+        A new volume is filled from the directory `image`, and gets that directory's owner and mode. `mode` overrides
+        the mode. `writes` says that the container is about to start, and may write to the volume. If the container is
+        not new (`is_new`), it has had the volume since its creation, so the options are not compared again."""
         async with self._lock(spec.name):
             try:
                 if writes:
@@ -159,7 +166,11 @@ class VolumeStore(VolumeInventory):
                 self.swarm.changed()
 
     def accept_options(self, task_id: str, wanted: types.VolumeSpec, at: float) -> None:
-        """Lets the volume accept the options that a task has run with until `at`. Reads and writes files."""
+        """Records that mounts with the options of `wanted` may use the existing volume, because a task has run with
+        them.
+
+        `at` is the time until which the task ran. Nothing is recorded if the task had another volume of this name.
+        Reads and writes files."""
         existing = self._spec(wanted.name)
         if not differences(wanted, existing) or wanted.name not in self._names():
             return
@@ -168,9 +179,10 @@ class VolumeStore(VolumeInventory):
             self._accepted.add(wanted, existing)
 
     async def fill_if_empty(self, container_id: str, wanted: types.VolumeSpec, subpath: str, image: Path) -> None:
-        """Fills a provided volume, or its `subpath`, from the directory `image`. Other containers may have it already.
+        """Fills an empty volume, or its empty `subpath`, from the directory `image`. Call this after `provide`.
 
-        A volume that a user has restored as empty stays so. Raises SwarmError, OSError."""
+        Other containers may use the volume already. A volume that a user has restored as empty stays empty. Raises
+        SwarmError, OSError."""
         name = wanted.name
 
         def fill() -> bool:
@@ -209,7 +221,9 @@ class VolumeStore(VolumeInventory):
         return [about for about in self.history.all() if about.volume_id and about.volume in names]
 
     def contents(self) -> list[types.Contents]:
-        """The versions of this node's volumes and copies. Those of volumes without a primary node come last. Reads files."""
+        """Reports the versions of this node's volumes and copies, for the managers. Reads files.
+
+        Volumes without a primary node come last."""
         names = set(self._names())
         known = [about for about in self.history.all() if about.volume in names]
         users = self.all_users() if known else {}
@@ -218,9 +232,10 @@ class VolumeStore(VolumeInventory):
         return sorted(found, key=lambda each: not each.volume_id)
 
     def is_single_writer(self, name: str, *specs: types.VolumeSpec) -> bool:
-        """Whether the volume allows only one writer.
+        """Whether the volume allows only one writer, according to its own labels or those in `specs`, the specs of a
+        mount.
 
-        `specs`: those of a mount. A declaration overrides the labels that the volume was made with."""
+        If the managers store a spec for the volume, its labels replace those that the volume was created with."""
         declared = self.swarm.declared(name)
         return is_single_writer(*specs, self._spec(name) if declared is None else declared.spec)
 
@@ -233,15 +248,17 @@ class VolumeStore(VolumeInventory):
         return self.expected.missing(self._names())
 
     def activation_lock(self, name: str) -> asyncio.Lock:
-        """The lock for deciding which contents become the volume."""
+        """The lock to hold while choosing which files become the volume: this node's copy, its own files, or none."""
         return self._lock(f".{name}")
 
     def subpaths(self, container_id: str) -> Path:
-        """Where directories inside volumes are mounted while the container is created."""
+        """The directory in which a container's volume subpaths are mounted while the container is created."""
         return self._directory / ".subpaths" / container_id
 
     async def release(self, container_id: str) -> None:
-        """Removes the anonymous volumes of a container that is gone, except shared ones, and unmounts the unused volumes."""
+        """Releases the volumes of a container that is gone, and unmounts those that no other container uses.
+
+        It also removes the container's anonymous volumes, except those that sidecars mount too."""
         release_subpaths(self.subpaths(container_id))  # an earlier agent process may have been killed meanwhile
         await self.plugins.let_go(container_id)
         used = await asyncio.to_thread(self.used_by, container_id)
@@ -261,14 +278,16 @@ class VolumeStore(VolumeInventory):
         self._released.beat()
 
     def anonymous_of(self, container_id: str) -> list[str]:
-        """The names of the volumes that are removed with the container. Reads files."""
+        """The names of the anonymous volumes that are removed with the container. Reads files."""
         names = self._names()
         return [
             each for each in names if each.startswith(f"anonymous.{container_id}.") and f".{SHARED_PREFIX}" not in each
         ]
 
     async def remove_shared(self, lasting: Callable[[], Container[str]]) -> None:
-        """Removes the unused shared volumes, except those of the pods whose ids `lasting` returns."""
+        """Removes the unused anonymous volumes that a task shared with its sidecars.
+
+        `lasting` returns the ids of the pods whose volumes must stay."""
         volumes = list(self._directory.glob(f"anonymous.*.{SHARED_PREFIX}*"))
         kept = lasting() if volumes else ()
         for volume in volumes:
@@ -304,14 +323,18 @@ class VolumeStore(VolumeInventory):
             return made
 
     def knows(self, name: str) -> bool:
-        """Whether `remove` would find anything to remove, or a reason to refuse."""
+        """Whether this node has any trace of the volume: its files, a copy, a record about it, or a container that uses
+        it."""
         has_files = exists(self.path(name)) or name in self.copies.names()
         has_notes = name in self.expected or self.history.read(name) is not None or bool(self.plugin_of(name))
         return has_files or has_notes or bool(self.users(name))
 
     async def remove(self, name: str, *, keep_copy: bool = False, force: bool = False, counts: bool = False) -> int:
-        """Removes a volume that no task uses, and by default this node's copy of it. With `counts`, it returns their bytes,
-        and those are free by then. `force`: see `PluginVolumes.remove`. Raises NotFound, InUse, FailedPrecondition."""
+        """Removes a volume that no task uses. Unless `keep_copy` is set, it also removes this node's copy of that
+        volume.
+
+        With `counts`, it returns the number of bytes removed, and the space is free when it returns. With `force`, the
+        node forgets a plugin's volume even if the plugin fails. Raises NotFound, InUse, FailedPrecondition."""
         async with self.unused(name) as path:
             driver = self.plugin_of(name) or "local"
             await self._remove_from_plugin(name, force=force)
@@ -345,7 +368,9 @@ class VolumeStore(VolumeInventory):
 
     @asynccontextmanager
     async def unused(self, name: str) -> AsyncIterator[Path]:
-        """The volume's directory while no task uses it. Tasks that start meanwhile wait. Raises InUse."""
+        """Locks a volume that no container uses, and yields its directory. Containers that start meanwhile wait.
+
+        It first waits a while for stopping tasks. Raises InUse if a container still uses the volume."""
         with suppress(TimeoutError):
             async with asyncio.timeout(self._release_timeout):
                 released = self._released.upcoming
@@ -360,7 +385,8 @@ class VolumeStore(VolumeInventory):
             yield self.path(name)
 
     def local(self, name: str) -> Path:
-        """The volume's directory. Raises NotFound, and FailedPrecondition if its content is not on this node."""
+        """The volume's directory. Raises NotFound, or FailedPrecondition if a plugin or a mounted device stores its
+        files."""
         if name not in self._names():
             raise NotFound(f"there is no volume {name} on this node")
         self._check_here(name)
@@ -368,13 +394,18 @@ class VolumeStore(VolumeInventory):
 
     @asynccontextmanager
     async def at_rest(self, name: str) -> AsyncIterator[Path]:
-        """Like `unused`, but refuses volumes whose content is not on this node. Raises InUse, FailedPrecondition."""
+        """Locks an unused volume whose files are stored on this node, and yields its directory.
+
+        Raises InUse if a container uses it, and FailedPrecondition if a plugin or a mounted device stores its files."""
         async with self.unused(name) as path:
             self._check_here(name)
             yield path
 
     def check_replaceable(self, name: str) -> None:
-        """Raises what `at_rest` would still raise after all tasks have stopped. Reads files."""
+        """Checks that the volume's files could be replaced once its tasks have stopped. Reads files.
+
+        Raises InUse if a standalone container uses it, and FailedPrecondition if a plugin or a mounted device stores
+        its files."""
         self._check_no_standalone(name, self.users(name))
         self._check_here(name)
 
@@ -400,7 +431,11 @@ class VolumeStore(VolumeInventory):
             yield
 
     async def change[**P, T](self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Runs `replace`, `rename`, `keep` or a function that calls them, on a thread and to its end."""
+        """Runs `work`, which changes volumes on the disk, in a thread. Then it triggers a new report of this node's
+        volumes.
+
+        `work` is `replace`, `rename`, `keep`, or a function that calls them. It runs to its end even if the caller is
+        cancelled."""
         try:
             return await run_shielded(asyncio.to_thread(work, *args, **kwargs))
         finally:
@@ -421,7 +456,8 @@ class VolumeStore(VolumeInventory):
         self._expect(name)
 
     def add_labels(self, name: str, labels: Mapping[str, str]) -> None:
-        """Changes labels of a volume, and so its `created_at`. Raises OSError."""
+        """Adds or overwrites labels of a volume. That rewrites its spec file, and so changes its `created_at`. Raises
+        OSError."""
         spec = self._spec(name)
         spec.labels.update(labels)
         self._write_spec(spec)
@@ -437,7 +473,10 @@ class VolumeStore(VolumeInventory):
         self.history.forget(name)
 
     def keep(self, name: str, content: Path, labels: dict[str, str] | None = None) -> None:
-        """Makes `content` the volume `NAME.before-TIME`, with the labels of NAME. Raises OSError, also if it has files."""
+        """Turns the directory `content` into the new volume `name`, which has the form `NAME.before-TIME`.
+
+        The new volume inherits most labels of the volume NAME, and also gets `labels`. Raises OSError, also if a volume
+        `name` with files exists already."""
         original = name.rpartition(".")[0]
         own = {**(self.swarm.declared(original) or types.Volume()).spec.labels, **self.labels(original)}
         inherited = {key: value for key, value in own.items() if not key.startswith(_NOT_INHERITED)}
@@ -450,7 +489,8 @@ class VolumeStore(VolumeInventory):
         self.replace(name, self.path(aside))
 
     def scratch(self) -> AbstractAsyncContextManager[Path]:
-        """A directory for new content, on the disk of the volumes."""
+        """A context with a temporary directory on the disk of the volumes, from which files can be renamed into a
+        volume."""
         return scratch(self._directory / SCRATCH)
 
     # ---------------------------------------------------------------------------------------------------------- parts
@@ -473,7 +513,10 @@ class VolumeStore(VolumeInventory):
         check_same(wanted, existing, is_lenient=not self.swarm.node_id or self._accepted.has(wanted, existing))
 
     def _check_writer(self, container_id: str, spec: types.VolumeSpec) -> None:
-        """Raises FailedPrecondition or InUse if the container must not write. The managers check tasks against each other."""
+        """Checks that the container may write to the volume.
+
+        Raises FailedPrecondition if a standalone container would write to outdated files. Raises InUse if the volume
+        allows a single writer, and has one. Conflicts between two tasks are left to the managers."""
         name, is_standalone = spec.name, self.is_standalone(container_id)
         if is_standalone and self.swarm.node_id:
             about, declared = self.history.read(name), self.swarm.declared(name) or types.Volume()

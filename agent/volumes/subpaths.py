@@ -26,7 +26,10 @@ _UNCHOSEN = (0, 0, 0o755)  # the owner, group and mode of a directory that root 
 
 @contextmanager
 def pinned_subpaths(mounts: Mounts, volumes: Path, places: Path) -> Iterator[tuple[BindMount | TmpfsMount, ...]]:
-    """Yields the mounts, in which those of directories inside volumes have a source below `places`. Raises NotFound."""
+    """Bind-mounts each volume subpath of `mounts` below `places`, where no container can redirect it, while the block
+    runs.
+
+    Yields the mounts with these new sources. Raises NotFound if a subpath is missing or leads out of its volume."""
     release_subpaths(places)
     try:
         yield tuple(
@@ -59,7 +62,9 @@ def create_subpath(volume: Path, subpath: str) -> None:
 
 @contextmanager
 def empty_subpath(volume: Path, subpath: str) -> Iterator[Path | None]:
-    """Yields a path for the directory that no container can redirect. None if it is missing or has files."""
+    """Yields a path to the empty directory `subpath` that no container can redirect.
+
+    Yields None if the directory is missing or has files."""
     with ExitStack() as opened:
         found = None
         with suppress(OSError):  # `pinned_subpaths` reports it
@@ -82,9 +87,10 @@ def has_nothing_at(volume: Path, subpath: str) -> bool:
 
 
 def fill_subpath(image: Path, target: Path, owner: tuple[int, int] | None) -> None:
-    """Copies the files, directories and links of `image`. `owner` gets them all, else they keep their owners.
+    """Copies the files, directories and links of `image` into `target`. Raises OSError, FailedPrecondition.
 
-    `target` takes the owner and mode of `image`, unless a user has chosen its own. Raises OSError, FailedPrecondition."""
+    If `owner` is given, it owns all copies. Otherwise they keep their owners. `target` gets the mode of `image`, and
+    the same owner as the copies would, but only if it still has root's default owner and mode."""
     import tarfile  # few nodes need it
 
     from swarm.host.unpacking import EXACT, Unpacker
@@ -107,13 +113,15 @@ def fill_subpath(image: Path, target: Path, owner: tuple[int, int] | None) -> No
 
 
 def _tree(top: Path) -> Iterator[Path]:
-    """All below `top`, each directory before its content. Follows no link."""
+    """Yields every path below `top`, each directory before its content. Follows no symbolic link."""
     for directory, directories, files in os.walk(top):
         yield from (Path(directory, name) for name in (*directories, *files))
 
 
 def release_subpaths(places: Path) -> None:
-    """Unmounts everything at `places`. Removes no directory with content: these are mounts of users' data."""
+    """Unmounts everything in the directory `places`, and removes the empty mount points.
+
+    It never removes a directory with content, because that content would be a user's data."""
     for place in places.glob("*"):
         unmount(place)
         (place.rmdir if is_dir(place) else place.unlink)()

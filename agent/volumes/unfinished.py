@@ -1,8 +1,9 @@
-"""Lets a pass continue with the files that an interrupted one has left in the incoming copy.
+"""Lets rsync resume with the files that an interrupted run has left in the incoming copy of a volume.
 
-Two kinds of files may be wrong: the one that rsync was writing, and after a power cut all that had arrived. They get the
-time UNVERIFIED. So rsync never skips them. It writes each anew, and takes only those blocks from the old file whose checksums
-match the sender's. If a file still has that time after a pass, the sender no longer has it, and it is removed.
+Two kinds of files may be wrong: the one that rsync was writing, and after a power cut all that had arrived. They get
+the mtime UNVERIFIED, so rsync never skips them. rsync writes each again, and reuses only the blocks whose checksums
+match the sender's. If a file still has that mtime after a successful run, the sender no longer has it, and it is
+removed.
 """
 
 import asyncio
@@ -28,7 +29,9 @@ _TEMPORARY = re.compile(r"\.(.+)\.[A-Za-z0-9]{6}", re.DOTALL)  # rsync's name fo
 
 
 async def keep_parts(incoming: Path) -> None:
-    """Puts each file that rsync was writing in the place of its old version. Raises OSError and SwarmError."""
+    """Renames each partial file of an interrupted rsync to its final name, so that the next rsync reuses its blocks.
+
+    Raises OSError and SwarmError."""
     for part, path in await run_shielded(asyncio.to_thread(lambda: list(_parts(incoming)))):
         size, old = part.lstat().st_size, _status(path)
         if old is not None and not stat.S_ISREG(old.st_mode):
@@ -45,7 +48,7 @@ async def keep_parts(incoming: Path) -> None:
 
 
 async def _append_rest(old: Path, part: Path) -> None:
-    """Gives `part` the size of `old`, and its bytes from there on. Zeros become holes."""
+    """Extends the partial file `part` to the size of `old`, with the bytes that `old` has there. Zeros become holes."""
 
     def copy_piece(offset: int) -> None:
         with old.open("rb") as source, part.open("r+b") as target:
@@ -59,9 +62,10 @@ async def _append_rest(old: Path, part: Path) -> None:
 
 
 def distrust(incoming: Path, complete: Path) -> None:
-    """Marks the files of an unfinished copy as unverified, and removes links that are not those of the complete copy.
+    """Gives the received files of an unfinished copy the mtime UNVERIFIED, so that rsync checks their contents.
 
-    Blocks. Raises OSError."""
+    Files that are shared with the complete copy stay as they are. Other hard links, symbolic links and special files
+    are removed. Blocks. Raises OSError."""
     for path, status in _files(incoming):
         if stat.S_ISREG(status.st_mode) and status.st_nlink == 1:
             os.utime(path, (UNVERIFIED, UNVERIFIED))
@@ -81,7 +85,7 @@ def remove_unverified(incoming: Path) -> None:
 def _parts(incoming: Path) -> Iterator[tuple[Path, Path]]:
     """Yields each partial file of rsync with its final name.
 
-    If a file of the volume only looks like a part, both are sent again."""
+    A file of the volume may only look like a partial file. Then rsync sends both files again, which does no harm."""
     for path, status in _files(incoming):
         is_private = stat.S_ISREG(status.st_mode) and status.st_nlink == 1 and not status.st_mode & 0o077
         if is_private and status.st_size >= MIN_BYTES and (name := _TEMPORARY.fullmatch(path.name)):

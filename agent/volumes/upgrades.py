@@ -1,7 +1,9 @@
-"""The snapshots that a node keeps before a service gets another version or a stack a one-way release, and their return.
+"""Takes and restores the snapshots of volumes that make a rollback possible.
 
-A snapshot is an ordinary volume, `NAME.before-TIME`. It returns as a copy and never changes, so a power cut at any step leaves
-it whole. Its label has a fingerprint of its files: a snapshot to which a user has written is never pruned.
+A node takes them before a service gets another version, or before a stack gets a one-way release. A snapshot is an
+ordinary volume, `NAME.before-TIME`. A restore copies the snapshot and never changes it, so a power cut at any step
+leaves it whole. Its label has a fingerprint of its files. A snapshot to which a user has written no longer matches
+that, and is never pruned.
 """
 
 import hashlib
@@ -35,9 +37,9 @@ MAX_COPIED = 1 << 30  # bytes of an application's volumes, without reflinks
 
 
 async def fingerprint(path: Path) -> str:
-    """A digest that changes with any file below `path`.
+    """A digest that changes if any file below `path` changes. Raises OSError, SwarmError.
 
-    A lock file that came and went does not count. Raises OSError, SwarmError."""
+    It ignores the times of directories, so a lock file that was created and removed again does not change it."""
     return await read_files(path, lambda records: _digest(records()))
 
 
@@ -47,7 +49,9 @@ async def fingerprint_and_inventory(path: Path, target: str) -> tuple[str, Inven
 
 
 def _digest(records: Iterable[bytes]) -> str:
-    """The labels of snapshots store this digest, so it must stay the same in all releases."""
+    """Computes the fingerprint from the records of a file list.
+
+    The labels of snapshots store this digest, so the algorithm must stay the same in all releases."""
     combined = 0
     for record in records:  # in any order
         _, kind, name = record.split(b" ", 2)
@@ -56,9 +60,9 @@ def _digest(records: Iterable[bytes]) -> str:
 
 
 async def take_snapshots(store: VolumeStore, snapshots: Mapping[str, str], quiesce: Quiesce, clock: Clock) -> None:
-    """Snapshots several volumes at one instant.
+    """Takes snapshots of several volumes at one instant. `snapshots` maps each volume to the name of its snapshot.
 
-    `snapshots`: their names by volume. Copies most files before it enters `quiesce`. Raises OSError, SwarmError."""
+    It copies most files before it enters `quiesce`, which stops all writers. Raises OSError, SwarmError."""
     for name in snapshots:
         await _prune(store, name, SNAPSHOT)
     async with _copied(store, snapshots, quiesce, clock) as contents:
@@ -67,9 +71,10 @@ async def take_snapshots(store: VolumeStore, snapshots: Mapping[str, str], quies
 
 
 async def too_costly(store: VolumeStore, names: Collection[str], *, is_bounded: bool) -> dict[str, str]:
-    """The volumes that get no snapshot, each with the reason. Small ones get theirs first.
+    """Finds the volumes whose snapshot would take too much space or time. Returns the reason for each, by volume name.
 
-    If the copy `is_bounded`, it must be cheap. Otherwise it only needs room."""
+    Small volumes have priority, and volumes with reflinks always get a snapshot. The others must fit on the disk twice.
+    If `is_bounded`, they must also be smaller than MAX_COPIED together."""
     sizes = {}
     for name in names:
         if not has_reflinks(store.local(name), store.path(name).parent):
@@ -91,7 +96,10 @@ async def too_costly(store: VolumeStore, names: Collection[str], *, is_bounded: 
 async def take_for_application(
     store: VolumeStore, snapshots: Mapping[str, str], quiesce: Quiesce, clock: Clock
 ) -> None:
-    """Like `take_snapshots`, for volumes that may be in use. The earlier snapshots stay if it fails."""
+    """Takes snapshots of an application's volumes at one instant, while the application may still serve requests.
+
+    `snapshots` maps each volume to the name of its snapshot. The freeze may last at most 2 s. The earlier snapshots
+    stay if the copy fails."""
     async with _copied(store, snapshots, quiesce, clock, _WHILE_SERVING) as contents:
         for name, content in contents.items():
             await _prune(store, name, APPLICATION)
@@ -110,9 +118,10 @@ async def keep_for_release(store: VolumeStore, volume: str, name: str, content: 
 
 
 async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Callable[[], bool], clock: Clock) -> None:
-    """Puts the snapshots in the place of their volumes, whose files are set aside. Raises OSError, SwarmError.
+    """Replaces each volume with a copy of its snapshot. Its current files are kept as a volume `NAME.before-TIME`.
 
-    `is_alone`: whether no other container has used the volumes since the snapshots."""
+    `is_alone` returns whether no other container has used the volumes since the snapshots. Raises InUse if one has, or
+    if a snapshot was changed. Also raises OSError and other SwarmErrors."""
     for name in snapshots:
         await _prune(store, name, FAILED)
     async with _copied(store, snapshots.values(), nullcontext, clock) as contents:
@@ -135,7 +144,8 @@ async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Ca
 async def _copied(
     store: VolumeStore, names: Collection[str], quiesce: Quiesce, clock: Clock, limits: Limits = _LIMITS
 ) -> AsyncIterator[dict[str, Path]]:
-    """Synced scratch directories with the files that the volumes have at one moment."""
+    """Copies the volumes, as they are at one instant, into scratch directories. Syncs those, and yields them by volume
+    name."""
     async with AsyncExitStack() as stack:
         contents = {name: await stack.enter_async_context(store.scratch()) / CONTENT for name in names}
         place = next(iter(contents.values())).parent
@@ -148,7 +158,9 @@ async def _copied(
 
 
 async def _prune(store: VolumeStore, name: str, label: str) -> None:
-    """Makes room for one more volume with this label."""
+    """Removes the volume's oldest snapshots with this label, so that one more stays within the limit in KEPT.
+
+    A snapshot stays if it was changed, or if a container uses it."""
     aside = sorted((path.name for path in store.path(name).parent.glob(f"{name}.before-*")), reverse=True)
     labelled = [each for each in aside if each.rpartition(".")[0] == name and label in store.labels(each)]
     for old in labelled[KEPT[label] - 1 :]:

@@ -73,6 +73,7 @@ class VolumeUses:
         return self._directories.container(container_id, self._directories.owner_of(container_id)) / file
 
     def _listed(self, container_id: str, file: str) -> set[str]:
+        """The volume names in the container's list `file`. Empty if that file does not exist."""
         return _names_in(self._list(container_id, file))
 
 

@@ -33,7 +33,7 @@ class StateMachine(Protocol):
 
 @dataclass(frozen=True)
 class Member:
-    """A manager in the log: a node and the id of its log. The address (HOST:PORT) may change."""
+    """A manager that takes part in Raft: its node and the id of its log. Its address (HOST:PORT) may change."""
 
     node_id: str
     address: str
@@ -115,9 +115,11 @@ class Consensus(Protocol):
     def leadership(self) -> Leadership: ...
 
     def check_leader(self) -> None:
-        """Finds out whether the leader is gone, so that an idle swarm elects another as soon as a busy one.
+        """Checks at once whether the leader is still alive. If it is not, the members elect another.
 
-        Call this before waiting for the leader, and if another manager has fallen silent."""
+        An idle swarm pauses its Raft heartbeats, and would otherwise notice the loss later than a busy one. Call this
+        before waiting for the leader, and if another manager has fallen silent.
+        """
         ...
 
     def is_current(self) -> bool:

@@ -21,7 +21,9 @@ def read_attributes(path: str, status: os.stat_result) -> FileAttributes:
 
 
 def write_attributes(path: Path, attributes: FileAttributes, *, is_new: bool = True) -> None:
-    """Gives a file these attributes. Unless the file `is_new`, it may have extended attributes that must go."""
+    """Sets the owner, mode, times and extended attributes of a file.
+
+    Unless the file `is_new`, its existing extended attributes are removed first."""
     os.lchown(path, attributes.uid, attributes.gid)  # first, because it clears setuid and capabilities
     with ignoring(errno.ENOTSUP):
         for name in () if is_new else os.listxattr(path):

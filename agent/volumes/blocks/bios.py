@@ -17,9 +17,9 @@ MAX_RUNNING = 200_000  # writes; more would take too much memory
 
 
 class Bios:
-    """Keeps track of the writes that a disk has not completed yet.
+    """Tracks the block I/O writes (bios) that a device has queued but not completed yet.
 
-    `reports_parts`: each part of a split bio has its own completion."""
+    `reports_parts` is true if the device reports a completion for each part of a split bio."""
 
     def __init__(self, *, reports_parts: bool) -> None:
         self._reports_parts = reports_parts
@@ -28,7 +28,9 @@ class Bios:
 
     @property
     def seen(self) -> int:
-        """Sectors to compare with the device's own count. Linux 6.1 counts a write at its start, and 6.12 at its end."""
+        """How many written sectors the trace has shown. The caller compares this with the device's own counter.
+
+        Linux 6.1 counts a write at its start, and 6.12 at its end."""
         return max(self._queued, self._completed)
 
     def running(self) -> Ranges:
@@ -36,7 +38,9 @@ class Bios:
         return [(starts[0], end) for end, starts in self._starts.items()]
 
     def note(self, queued: Ranges, completed: Ranges) -> Ranges:
-        """Takes the events of one read. Returns the sectors that they may have changed, unsorted. Raises OSError."""
+        """Records the queued and completed writes of one read of the trace.
+
+        Returns the sectors that these writes may have changed, unsorted. Raises OSError."""
         written = list(queued)
         for start, end in queued:
             insort(self._starts.setdefault(end, []), start)
@@ -53,7 +57,10 @@ class Bios:
         return written
 
     def _complete(self, end: int) -> int | None:
-        """Returns the start of the write. If several have this end, the longest one counts as running until the last."""
+        """Removes a running write that ends at the sector `end`. Returns its start, or None if the write is unknown.
+
+        If several writes have this end, the shortest is removed. So the longest stays listed until all have
+        completed."""
         starts = self._starts.pop(end, [])
         if len(starts) > 1:
             self._starts[end] = starts

@@ -4,7 +4,7 @@ After a flush, a file's content follows from its extents and from the sectors th
 lies in the same sectors as before, and the disk's trace has no write to them. It does not matter which inode has the block.
 
 A remap, such as a reflink into the file, can take blocks away and bring them back. A reader may have seen other contents in
-between. So after a remap, all blocks of the file count as changed.
+between. So after a remap, this module reports all blocks of the file as changed.
 
 Nothing is stored. If anything is in doubt, the answer is "unknown", and the caller reads the whole file.
 """
@@ -29,7 +29,7 @@ from agent.volumes.blocks.trace import Trace
 log = logging.getLogger(__name__)
 
 BLOCK = 4096
-READ_INTERVAL = 0.5  # seconds after which the files get their writes; an idle trace is read no more often
+READ_INTERVAL = 0.5  # seconds between two distributions of the writes to files; also between reads of an idle trace
 READ_PAUSE = 0.02  # seconds between two reads of a busy trace; it fills only at 900,000 writes a second and CPU
 RETRY_DELAY = 60.0  # seconds after a disk could not be traced
 MAX_RANGES = 100_000  # extents of a file, or separate writes to it; more would take too much time and memory
@@ -56,7 +56,7 @@ class BlockChanges:
 
 
 class ChangedBlocks:
-    """Follows one file for as long as this object lives."""
+    """Tracks which blocks of one file are written, for as long as this object lives."""
 
     def __init__(self, disk: _Disk) -> None:
         self.size = self.inode = 0
@@ -72,10 +72,12 @@ class ChangedBlocks:
         return self._written is not None and not self._disk.is_closed
 
     def take(self, file: int, size: int) -> BlockChanges | None:
-        """What has changed since the last call; at first, everything. None if that is unknown. Blocks, and raises OSError.
+        """Returns the file's changes since the last call. The first call reports all its data as changed.
 
-        The caller then makes its copy `size` bytes long. It reads with O_DIRECT, because the cache can lag behind
-        direct writes."""
+        Returns None if the changes are unknown. Blocks, and raises OSError.
+
+        The caller then makes its copy `size` bytes long. The caller must read with O_DIRECT, because the page cache can
+        lag behind direct writes."""
         if (status := os.fstat(file)).st_dev != self._disk.device:
             return None
         if struct.unpack_from("=I", fcntl.ioctl(file, _GET_FLAGS, bytes(8)))[0] & _NOT_PLAIN:
@@ -99,11 +101,13 @@ class ChangedBlocks:
         return BlockChanges(common(data, gaps(same)), data, size)
 
     def forget_places(self) -> None:
-        """Forgets where the files' blocks are, so that the next `take` returns everything."""
+        """Forgets where the file's blocks lie on the disk, so that the next `take` reports all of them as changed."""
         self._places = {}
 
     def note(self, recent: Ranges | None = None) -> None:
-        """Picks this file's writes from the disk's recent ones. `recent`: their union, if the caller has it."""
+        """Records which of the disk's recent writes have hit this file.
+
+        `recent` is the union of those writes, if the caller has computed it already."""
         if recent is None or self.noted:
             recent = union(self._disk.recent[self.noted :])
         self.noted = len(self._disk.recent)
@@ -112,9 +116,9 @@ class ChangedBlocks:
 
 
 def follow(directory: Path) -> ChangedBlocks | None:
-    """Starts to follow changed blocks on the file system of `directory`.
+    """Returns a tracker of changed blocks for one file on the file system of `directory`.
 
-    None if its disk cannot be traced. Blocks, and raises OSError."""
+    Returns None if the kernel cannot trace the writes to that disk. Blocks, and raises OSError."""
     key = _key(directory)
     with _lock:
         if key not in _disks or _disks[key].is_closed:
@@ -141,7 +145,8 @@ def _key(directory: Path) -> tuple[int, int]:
 
 
 class _Disk:
-    """A trace that a thread reads until no file is followed any more."""
+    """The kernel's trace of the writes to one disk. A thread reads it until no file on that disk is tracked any
+    more."""
 
     def __init__(self, directory: Path) -> None:
         self.device, self.is_closed = directory.stat().st_dev, False
@@ -219,7 +224,11 @@ class _Disk:
 
 
 def _layout(file: int, size: int) -> tuple[Ranges, dict[int, Ranges]]:
-    """Flushes a file. Returns its bytes that are not holes, and where those lie that fill a block and have a fixed place."""
+    """Flushes a file, and reads its extents. Returns two things:
+
+    * The byte ranges of the file that are not holes.
+    * The byte ranges of the disk that hold its whole blocks, if their position is fixed. The key is the position on the
+      disk minus that in the file."""
     data, whole = [], size - size % BLOCK
     places: dict[int, Ranges] = {}
     for start, on_disk, length, flags in _extents(file):
@@ -231,6 +240,7 @@ def _layout(file: int, size: int) -> tuple[Ranges, dict[int, Ranges]]:
 
 
 def _extents(file: int) -> Iterator[tuple[int, int, int, int]]:
+    """Yields each extent of a file: its offset in the file, its offset on the disk, its length and its flags."""
     start, flags = 0, 0
     while not flags & _LAST:
         request = _REQUEST.pack(start, (1 << 63) - start, 0 if start else _FLUSH, 0, _BATCH)

@@ -18,16 +18,18 @@ _FICLONE, _PUNCH_HOLE = 0x40049409, 3  # from linux/fs.h and linux/falloc.h
 
 
 def read(file: int, ranges: Ranges) -> Iterator[tuple[int, bytes]]:
-    """Yields offsets and their data. It also works with O_DIRECT."""
+    """Reads these byte ranges in pieces, and yields the offset and data of each. The file may be open with O_DIRECT."""
     with mmap.mmap(-1, PIECE_BYTES) as aligned:
         for start, end in pieces(ranges, PIECE_BYTES):
             yield start, aligned[: os.preadv(file, [memoryview(aligned)[: end - start]], start)]
 
 
 def write(file: int, parts: Iterable[tuple[int, bytes]], check: Callable[[int], None]) -> None:
-    """Writes the parts at their offsets, and leaves the host's cache and most of the disk's queue to the containers.
+    """Writes the parts at their offsets. `check` is called with the size of each part, and may raise to stop the
+    writing.
 
-    `check` gets the size of each part."""
+    It regularly flushes the file and drops it from the page cache. So the cache and most of the disk's queue stay free
+    for the containers."""
     unflushed = 0
     for offset, data in parts:
         check(len(data))
@@ -51,7 +53,7 @@ def data_ranges(file: int) -> Ranges:
 
 
 def shape(file: int, size: int, holes: Ranges) -> None:
-    """Gives a file this size and these holes."""
+    """Truncates or extends a file to `size` bytes, and punches these holes into it."""
     os.ftruncate(file, size)
     for start, end in common(holes, data_ranges(file)) if holes else ():
         checked(libc.fallocate64(file, _PUNCH_HOLE, ctypes.c_int64(start), ctypes.c_int64(end - start)), "fallocate")

@@ -1,9 +1,11 @@
-"""Collects the changed blocks of a volume's large files, on its primary node.
+"""Collects the changed blocks of a volume's large files, on the volume's primary node.
 
-A patch has all blocks that have changed since a file's baseline. That includes blocks that were changed and put back. So it
-fits every copy of the file that was read at that time or later, even a torn one. rsync makes the first copy. From then on,
-it leaves the file out for each node that has completed the last round. A node that has missed a round gets the file from
-rsync again, and then the same patch.
+A file's *baseline* is its state in the last complete round of replication. A *patch* has all blocks that were written
+since then, even those that got their old bytes back. So the patch fits every copy of the file that was read at the
+baseline or later, even one that was read during writes.
+
+rsync makes the first copy. From then on, rsync skips the file for each node that has completed the last round. A node
+that has missed a round gets the file from rsync again, and then the same patch.
 """
 
 import hashlib
@@ -29,6 +31,7 @@ BUSY_ROUNDS = 250  # after so many without a change, rsync looks at a file again
 
 @dataclass
 class _File:
+    """A large file whose changed blocks are tracked from one round of replication to the next."""
     blocks: ChangedBlocks
     status: os.stat_result  # at the start of the round
     last: BlockChanges
@@ -39,16 +42,18 @@ class _File:
 
 
 class Baseline:
-    """The large files of a volume, as the round `moment` sent them. It lasts from round to round, in memory only."""
+    """The state of a volume's large files in the last complete round of replication. Patches are relative to it.
+
+    `moment` is the id of that round. The baseline is kept in memory only."""
 
     def __init__(self) -> None:
         self.moment = ""
         self.files: dict[bytes, _File] = {}
 
     def follow(self, source: Path, paths: Sequence[bytes]) -> None:
-        """Follows the changed blocks of these files.
+        """Tracks the changed blocks of these files, and stops tracking all others.
 
-        Call this with the large files, before a round reads any. Blocks, and raises OSError."""
+        Call this with the volume's large files, before a round reads any of them. Blocks, and raises OSError."""
         before, self.files = self.files, {}
         with Tree(str(source)) as tree:
             for path in sorted(paths):
@@ -70,7 +75,9 @@ class Baseline:
                     self.files[path] = _File(blocks, status, everything)
 
     def busy(self) -> list[bytes]:
-        """The files that rsync can leave out, for a node that has completed the round `moment`."""
+        """The recently changed files that patches keep up to date.
+
+        rsync can skip them for a node that has completed the round with the id `self.moment`."""
         return [path for path, file in self.files.items() if file.is_sent and file.busy_for > 0]
 
     def advance(self, moment: str) -> None:
@@ -81,7 +88,9 @@ class Baseline:
 
 
 class Patches:
-    """The patches of one round. `directory` takes what does not fit into memory."""
+    """The changed blocks that one round of replication sends for large files.
+
+    Blocks that do not fit into memory go to a temporary file in `directory`."""
 
     def __init__(self, baseline: Baseline, directory: Path) -> None:
         self._baseline = baseline
@@ -96,9 +105,10 @@ class Patches:
     def add(
         self, path: bytes, handle: int, status: os.stat_result, check: Callable[[int], None], settled: Settled
     ) -> bool:
-        """Adds what has changed in a file since the last call. Returns False if the file must be sent in another way.
+        """Adds the blocks of a file that have changed since the last call. Returns False if the file must be sent in
+        another way.
 
-        Blocks, and raises OSError. `check` gets the size of each part."""
+        `check` is called with the size of each message before it is stored. Blocks, and raises OSError."""
         known = self._baseline.files.pop(path, None)  # so an error cannot lose changes
         if known is None or not stat.S_ISREG(status.st_mode) or status.st_nlink != 1:
             return False
@@ -119,11 +129,11 @@ class Patches:
         return True
 
     def complete(self, path: bytes, handle: int, status: os.stat_result) -> None:
-        """Ends the patch of a file with its attributes.
+        """Finishes the patch of a file by adding the file's attributes.
 
-        Call this after the last `add` of a file, while no container writes. Blocks, and raises OSError.
-
-        About one patch of each round gets a sample, with which the receiver checks its result."""
+        Call this after the last `add` of the file, while no container writes. Blocks, and raises OSError. About one
+        patch of each round also gets the digest of a random piece. The receiver checks its patched file against that
+        digest."""
         end = self._ends[path]
         end.attributes.CopyFrom(read_attributes(files.path_of(handle), status))
         if self._parts[path] and status.st_size and not secrets.randbelow(len(self._ends)):

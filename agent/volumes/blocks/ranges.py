@@ -1,4 +1,4 @@
-"""Sets of bytes, as sorted lists of (start, end) that do not touch. Pure."""
+"""Set operations on byte ranges. A set is a sorted list of (start, end) pairs that neither overlap nor touch. Pure."""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
@@ -38,7 +38,7 @@ def gaps(ranges: Ranges) -> Ranges:
 
 
 def paired(edges: Iterable[int]) -> Ranges:
-    """Takes a start, its end, the next start, and so on."""
+    """Turns a flat sequence (start, end, start, end, …) into a list of ranges."""
     each = iter(edges)
     return list(zip(each, each, strict=False))
 

@@ -1,10 +1,11 @@
-"""Applies patches on the node that keeps a copy, without writing whole files and without touching a complete copy.
+"""Applies patches (changed blocks) on the node that keeps a copy. It writes no whole files, and changes no complete
+copy.
 
-The directory `spares` has a hard link to each recent version of a patched file. A version with no other link belongs to no copy
-any more. It gets the blocks that it has missed and then the patch, and replaces the file in the incoming copy. So each block is
-written twice. If no version is free, the file is copied whole.
+The directory `spares` has a hard link to each recent version of a patched file. A version with no other link is *free*:
+it belongs to no copy any more. A free version first gets the blocks that it has missed, and then the patch. It then
+replaces the file in the incoming copy. So each block is written twice. If no version is free, the file is copied whole.
 
-Only memory says which blocks a version has missed. After a restart the spares are removed.
+The list of missed blocks is kept in memory only. So the spares are removed after a restart.
 """
 
 import os
@@ -44,7 +45,9 @@ class _Version:
 
 
 class Spares:
-    """The spare versions of one volume's large files. The methods block, and raise OSError. The caller holds the volume."""
+    """Older versions of one volume's large files, which are reused as the targets of patches.
+
+    The methods block, and raise OSError. The caller holds the lock of the volume's copies (`CopyStore.hold`)."""
 
     def __init__(self, directory: Path) -> None:
         self.moment = ""  # of the last round that this process has received whole, if the next copy starts from it
@@ -52,7 +55,7 @@ class Spares:
         self._versions: dict[bytes, list[_Version]] = {}  # the newest comes first
 
     def tidy(self) -> None:
-        """Removes the versions that no patch will use. Call this before each pass."""
+        """Removes the spare versions that no patch will use. Call this before each rsync pass."""
         for path, (newest, *older) in list(self._versions.items()):
             surplus = [each for each in older if each.links() == 1][MAX_FREE:]
             kept = (each for each in older if each.links() and each not in surplus and len(each.missed) < MAX_MISSED)
@@ -109,6 +112,7 @@ class Spares:
         self._versions[path] = [self._keep(name, directory), *versions]
 
     def _keep(self, name: bytes, directory: int) -> _Version:
+        """Adds a hard link to the file to the directory of spares. Returns that spare version."""
         self._directory.mkdir(exist_ok=True, mode=0o700)
         os.link(name, link := self._directory / secrets.token_hex(8), src_dir_fd=directory, follow_symlinks=False)
         return _Version(link, link.stat().st_ino)
@@ -117,7 +121,7 @@ class Spares:
 def _write_patch(
     path: bytes, file: int, messages: Iterator[FilePatch], check: Callable[[int], None]
 ) -> tuple[Ranges, FilePatch]:
-    """Returns what it wrote, and the last message."""
+    """Writes one file's patch from `messages`. Returns the byte ranges that it wrote, and the patch's last message."""
     written: Ranges = []
     for message in messages:
         files.write(file, ((part.offset, part.data) for part in message.parts), check)

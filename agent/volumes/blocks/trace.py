@@ -98,7 +98,7 @@ class Trace:
         writes = f'dev == {major << 20 | minor} && nr_sector > 0 && !(rwbs ~ "R*")'
         if self._bios is None:
             filters = {"block/block_rq_complete": writes}
-        else:  # A discard hits no block of a file. Completions come first, or a write could count as running forever.
+        else:  # A discard hits no block of a file. Completions come first, or a write could seem to run forever.
             filters = dict.fromkeys(
                 ("block/block_bio_complete", "block/block_bio_queue"), f'{writes} && !(rwbs ~ "D*")'
             )
@@ -113,8 +113,10 @@ class Trace:
         self._arrivals.poll(timeout)
 
     def read(self) -> Ranges:
-        """The bytes of all writes that have completed since the last call, unsorted. They may lack those that were
-        `running` then, and may include those that are now."""
+        """Returns the byte ranges of all writes that have completed since the last call, unsorted.
+
+        The result may lack the writes that `running` listed after the last call. It may include writes that still
+        run."""
         counted, written = self._counted(), []
         if counted < self._last_count:
             raise OSError(f"{self._disk.name} was attached again")
@@ -129,7 +131,7 @@ class Trace:
         raise OSError(f"the trace of {self._disk.name} lacks writes")
 
     def running(self) -> Ranges:
-        """The bytes of the writes that `read` has returned before their completion, unsorted."""
+        """The byte ranges of the writes that `read` has already returned, but that have not completed yet, unsorted."""
         return [] if self._bios is None else self._bytes(self._bios.running())
 
     def _written(self, text: bytes) -> Ranges:
@@ -146,6 +148,8 @@ class Trace:
         return [((start - self._first_sector) * SECTOR, (end - self._first_sector) * SECTOR) for start, end in sectors]
 
     def _text(self) -> bytes:
+        """Reads all waiting events from the trace. Raises OSError if the kernel has lost some, or if there are too
+        many."""
         parts: list[bytes] = []
         with suppress(BlockingIOError):
             while len(parts) < MAX_READS and (part := os.read(self._pipe, 1 << 16)):
@@ -155,6 +159,7 @@ class Trace:
         return text
 
     def _counted(self) -> int:
+        """The disk's own counter of written sectors."""
         return int((self._disk / "stat").read_text().split()[6])
 
 

@@ -13,7 +13,8 @@ MAX_FOUND = 16  # a node's description has a limited size
 
 
 def discover(directories: Iterable[Path]) -> dict[str, Endpoint]:
-    """The plugins by name, of all kinds. Earlier directories win."""
+    """Finds the plugins of all kinds in these directories, by name. If a name occurs twice, the earlier directory
+    wins."""
     found: dict[str, Endpoint] = {}
     for directory in directories:
         for path in entries_or_empty(directory):

@@ -19,7 +19,8 @@ PROBE_TIMEOUT = 10.0
 class Drivers:
     """The volume plugins that this host has.
 
-    `directories` hold the sockets of the host's own plugins. A managed plugin hides one of the same name."""
+    `directories` hold the sockets of the plugins that the host runs itself. A *managed* plugin is one that the agent
+    runs. It takes precedence over a host's plugin of the same name."""
 
     def __init__(self, directories: Sequence[Path] = ()) -> None:
         self._directories = directories
@@ -43,7 +44,8 @@ class Drivers:
         return name in self._managed or name in discover(self._directories)
 
     async def require(self, name: str) -> Endpoint:
-        """Checks that the plugin answers now. Raises PluginDown."""
+        """Probes the plugin, records its state, and returns its endpoint. Raises PluginDown if it is missing or does
+        not answer."""
         endpoint = self._managed[name] if name in self._managed else discover(self._directories).get(name)
         if endpoint is None and name in self._managed:
             raise PluginDown(name, self._states[name].error or "is starting")
@@ -65,7 +67,7 @@ class Drivers:
 
 
 async def probe(endpoint: Endpoint) -> str:
-    """Why the plugin cannot provide volumes. Empty if it can."""
+    """Calls `Plugin.Activate`. Returns why the plugin cannot provide volumes, or an empty string if it can."""
     try:
         kinds = (await endpoint.call("Plugin.Activate", PROBE_TIMEOUT)).get("implements")
     except PluginError as error:
@@ -76,9 +78,10 @@ async def probe(endpoint: Endpoint) -> str:
 async def check_each(
     names: Callable[[], Iterable[str]], check: Callable[[str], Awaitable[object]], added: Pulse | None = None
 ) -> None:
-    """Checks all names regularly. A check that hangs or meets a dead plugin does not affect the others.
+    """Calls `check` for each of the `names` regularly, until cancelled.
 
-    If `added` beats for each new name, it rests while there are none."""
+    A check that hangs or raises PluginDown does not affect the others. If the caller notifies `added` of each new name,
+    the loop sleeps while there are no names."""
     busy: set[str] = set()
 
     async def once(name: str) -> None:

@@ -77,9 +77,9 @@ class PluginVolumes:
                     raise
 
     async def remove(self, spec: VolumeSpec, *, force: bool = False) -> None:
-        """Removes the volume from its plugin.
+        """Removes the volume from its plugin. No container may have it mounted.
 
-        No container may hold the volume. With `force`, the node forgets it whatever the plugin does."""
+        With `force`, the node forgets the volume even if the plugin fails or refuses."""
         async with self._lock(spec.name):
             try:
                 await self._unmount(spec.name)
@@ -96,7 +96,8 @@ class PluginVolumes:
             await run_shielded(asyncio.to_thread(durable.remove, self._filesystem_mark(spec.name)))
 
     async def hold(self, container_id: str, spec: VolumeSpec, image: Path | None) -> None:
-        """Mounts the volume until `let_go`. An empty one is filled with the directory `image`."""
+        """Mounts the volume for a container, until `let_go` is called. An empty volume is filled from the directory
+        `image`."""
         name = spec.name
         async with self._lock(name):
             plugin, known = await self._plugin(spec), self._mounts.get(name)
@@ -111,7 +112,9 @@ class PluginVolumes:
             await self._save(name)
 
     async def let_go(self, container_id: str) -> None:
-        """Releases the volumes of a container that has exited. Raises nothing, because `run` unmounts what is left."""
+        """Releases the volumes of a container that has exited, and unmounts those that no other container uses.
+
+        It raises nothing, because `run` retries a failed unmount."""
         for name in [name for name, known in self._mounts.items() if container_id in known.holders]:
             async with self._lock(name):
                 if (known := self._mounts.get(name)) is None or container_id not in known.holders:
@@ -124,12 +127,13 @@ class PluginVolumes:
         self._lost.pop(container_id, None)
 
     def loss_of(self, container_id: str) -> str:
-        """Why the container must not run. Empty if it has all its mounts."""
+        """The error message for a container that has lost the mount of a plugin's volume. Empty if it has all its
+        mounts."""
         lost = self._lost.get(container_id)
         return f"the volume {min(lost)} was disconnected from its plugin" if lost else ""
 
     async def run(self) -> None:
-        """Unmounts the volumes that are dead or unused."""
+        """Regularly unmounts the volumes whose mount is broken or unused, until cancelled."""
         await check_each(lambda: self._mounts, self._check, self._added)
 
     async def _check(self, name: str) -> None:
@@ -164,7 +168,7 @@ class PluginVolumes:
             raise PluginRefused(plugin.name, "did not mount the volume again after a failure; restart the plugin")
 
     async def _unmount(self, name: str) -> None:
-        """Kills the holders first."""
+        """Kills the containers that still use the volume, and then unmounts it on the host and in its plugin."""
         known = self._mounts.get(name)
         if known is None:
             return

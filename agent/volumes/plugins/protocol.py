@@ -53,7 +53,7 @@ class Endpoint:
     secrets: tuple[str, ...] = field(default=(), repr=False)  # no error shows them
 
     async def call(self, method: str, timeout: float, **arguments: object) -> dict[str, Any]:
-        """Returns the response, with keys in lower case. Raises PluginError."""
+        """Calls a method of the plugin. Returns the JSON response, with keys in lower case. Raises PluginError."""
         from swarm.http import client as http
 
         scheme, _, place = self.address.partition("://")
@@ -86,7 +86,9 @@ class Endpoint:
         return found
 
     def on_host(self, mountpoint: object) -> Path:
-        """The host's path for one that the plugin returned. Raises PluginRefused."""
+        """Translates a mount point that the plugin returned into a path on the host.
+
+        Raises PluginRefused if the host cannot see it."""
         path = Path(str(mountpoint))
         if self._keeps_to_itself(path):
             raise PluginRefused(
@@ -138,6 +140,7 @@ def masks_of(secrets: Iterable[str]) -> Masks:
 
 
 def quoted(message: str, secrets: Iterable[str]) -> str:
-    """A plugin's message for a status, which viewers read."""
+    """Makes a plugin's message safe for a status that read-only users see: one line of limited length, without the
+    `secrets`."""
     text = masks_of(secrets).hide_in_text(message)
     return one_line(" ".join(text.split()).encode(errors="replace").decode())[:MAX_MESSAGE]

@@ -1,5 +1,8 @@
 """Copies volumes to other nodes, and takes snapshots for backups.
 
-`primary` schedules the rounds, `rounds` runs one, and `transfer` is one rsync pass. `generations` activates a copy after a
-failover or move. May import the modules of `agent.volumes`, which never import this package.
+A *round* brings the copies of a volume up to date, and consists of *passes*, which are runs of rsync. `primary`
+schedules the rounds, `rounds` runs one, and `transfer` runs one pass. `generations` puts a copy into use after a
+failover or move.
+
+May import the modules of `agent.volumes`, which never import this package.
 """

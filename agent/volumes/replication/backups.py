@@ -1,4 +1,5 @@
-"""Backs up volumes of this node. They are captured in one freeze, and then each goes to its own repository."""
+"""Backs up volumes of this node. One freeze of their containers captures all of them. Then each goes to its own
+repository."""
 
 import asyncio
 from collections.abc import Iterator, Sequence
@@ -31,11 +32,11 @@ class VolumeBackups:
     clock: Clock
 
     async def make(self, repositories: Sequence[BackupRepository], frozen: Frozen, label: BackupSet) -> list[Result]:
-        """Backs up the volumes as they are at one instant.
+        """Backs up the volumes as they are at one instant, and returns a result for each.
 
-        `label` is read after the freeze; an empty one means no set. Raises SwarmError if the capture fails.
-
-        Other errors concern one volume, and are in its result."""
+        `label` describes the backup set to which the backups belong, and is empty if there is none. It is read only
+        after the freeze. Raises SwarmError if the files cannot be captured. Other errors concern one volume, and are in
+        its result."""
         results = {each.volume: Result(volume=each.volume) for each in repositories}
         ready: dict[str, tuple[Restic, About]] = {}
         for each in repositories:
@@ -57,7 +58,9 @@ class VolumeBackups:
         return list(results.values())
 
     async def _prepare(self, name: str, restic: Restic) -> About:
-        """Returns the version that the backup gets."""
+        """Prepares the repository, and returns the volume's version for the new backup.
+
+        Raises Conflict if the latest backup has writes that the volume lacks."""
         await restic.prepare()
         latest = volume_versions.of_latest(await restic.backups())
         self.store.local(name)
@@ -68,14 +71,15 @@ class VolumeBackups:
         return version
 
     def _is_damaged(self, repository: BackupRepository) -> bool:
-        """Whether a read-back has found damage in the repository.
+        """Whether a read-back, which verifies stored backups, has found damage in the repository.
 
-        A read-back may have found damage since the backup began."""
+        It looks at the current state, because the damage may have been found since this backup began."""
         declared = self.store.swarm.declared(repository.volume)
         return declared is not None and bool(read_back_of(declared.backup, repository.plan.target).damage)
 
     async def _update_copies(self, name: str) -> None:
-        """Brings the copies of a volume with failover up to date, because no copy takes over while a backup is newer."""
+        """Brings the copies of a volume with failover up to date. The managers do not fail over to a copy that is older
+        than a backup."""
         if (declared := self.store.swarm.declared(name)) and declared.spec.copies.HasField("failover"):
             await self.store.swarm.catch_up(name)
 

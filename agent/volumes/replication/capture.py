@@ -54,7 +54,9 @@ LIMITS = Limits()
 
 
 async def settle(source: Path, clock: Clock, limits: Limits) -> Settled:
-    """Waits for running writes, and puts all changes on the disk. Raises SwarmError."""
+    """Waits for running writes, and syncs the file system of `source`. Raises SwarmError.
+
+    The result says which files are now settled: any further change gives them a new ctime."""
     before = clock.wall() - limits.clock_tick
     try:
         writing = await in_own_thread(lambda: await_writes(source, before, before - limits.longest_write), SYNC_TIMEOUT)
@@ -67,7 +69,7 @@ async def settle(source: Path, clock: Clock, limits: Limits) -> Settled:
 
 
 async def too_slow(source: Path, limits: Limits, expected: float, cause: str = "") -> DeadlineExceeded:
-    """The error for a freeze that is not begun, because it would take `expected` seconds."""
+    """Builds the error for refusing to freeze containers, because the freeze would take `expected` seconds."""
     kind = (await run(["findmnt", "--noheadings", "--output=FSTYPE", "--target", source], check=False)).text.split()
     if not cause and (reason := why_not_followed(source)) and not has_reflinks(source, source.parent):
         cause = (
@@ -85,16 +87,20 @@ async def too_slow(source: Path, limits: Limits, expected: float, cause: str = "
 
 
 async def capture(source: Path, target: Path, quiesce: Quiesce, clock: Clock, limits: Limits = LIMITS) -> None:
-    """Creates `target` with the contents that `source` has in the context `quiesce()`.
+    """Creates `target` as a point-in-time copy of `source`. The last changes are copied inside `quiesce()`, which stops
+    all writers.
 
-    The parent of `target` is a scratch directory that the caller removes. Raises what `Capture` raises."""
+    The parent of `target` is a scratch directory that the caller removes. Raises ResourceExhausted if the disk is full,
+    or another SwarmError."""
     await capture_together({source: target}, quiesce, clock, limits)
 
 
 async def capture_together(
     targets: Mapping[Path, Path], quiesce: Quiesce, clock: Clock, limits: Limits = LIMITS
 ) -> None:
-    """Like `capture`, for several sources at one moment. Each target has a scratch directory of its own."""
+    """Copies several directories as they are at one instant. `targets` maps each source to its target.
+
+    Each target needs a scratch directory of its own as its parent. Otherwise it works like `capture`."""
     async with AsyncExitStack() as stack:
         captures = {}
         for source, target in targets.items():
@@ -111,8 +117,11 @@ async def capture_together(
 
 
 class Capture:
-    """The three steps, in a scratch directory. Unless it is `whole`, it has only the files that differ from `listing`.
-    Files that go into `patches` are left out.
+    """Makes a point-in-time copy of `source` in a scratch directory, in three steps.
+
+    Call `prepare` while the containers run, `take` while they are frozen, and `build` afterwards. Unless it is `whole`,
+    the copy has only the files that differ from the file list `listing`. Files whose changed blocks go into `patches`
+    are left out.
 
     The steps raise ResourceExhausted if the disk is full, or another SwarmError."""
 
@@ -143,9 +152,10 @@ class Capture:
             await asyncio.to_thread(self._thread.shutdown)  # the thread must not write while the files are removed
 
     async def prepare(self, unsent: Iterable[bytes] = ()) -> None:
-        """Copies most files while the containers still run.
+        """Copies most files while the containers still run. Raises DeadlineExceeded if `take` would need too long a
+        freeze.
 
-        `unsent`: files that count as changed. Raises DeadlineExceeded if `take` would be too slow."""
+        The files in `unsent` are captured even if they have not changed since the file list."""
         async with self._step(SYNC_TIMEOUT):
             self._changed = await self._processes.enter_async_context(comparing(self._source, self._listing))
         async with self._step():
@@ -167,7 +177,7 @@ class Capture:
         self._keeping_up.append(asyncio.create_task(self._keep_up()))
 
     async def _keep_up(self) -> None:
-        """Keeps the pool's followed files up to date until the freeze.
+        """Keeps copying the changed blocks of the tracked files until the freeze begins.
 
         Other volumes or nodes may need minutes until they are ready for the freeze."""
         with suppress(OSError, SwarmError):  # `take` repeats the work
@@ -182,7 +192,7 @@ class Capture:
             await self._run(self._pool.add_rest, await self._changed())
 
     async def build(self, target: Path) -> None:
-        """Afterwards, `listing` has all files of the captured moment."""
+        """Builds the directory `target` from the captured files, and updates `listing` to the captured instant."""
         async with self._step():
             await self._run(self._pool.build, target)
         await remove_tree(self._pool.directory)

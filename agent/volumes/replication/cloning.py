@@ -32,10 +32,10 @@ type Keep = Callable[
 async def clone(  # noqa: C901
     store: VolumeStore, request: CloneVolumesRequest, frozen: Frozen, clock: Clock, keep: Keep | None = None
 ) -> AsyncGenerator[CloneVolumesResponse]:
-    """Yields the progress, and then the result. Raises SwarmError.
+    """Creates the requested volumes from other volumes or from backups. Yields the progress, and then the result.
 
-    No volume appears before all are complete. A second call replaces what the first one made.
-    With `keep`, the copies become snapshots instead of volumes of a clone."""
+    No volume appears before all are complete. A second call replaces what the first one made. With `keep`, the copies
+    become snapshots instead of volumes of a clone. Raises SwarmError."""
     response = CloneVolumesResponse()
     async with AsyncExitStack() as stack:
         places = {each.name: await stack.enter_async_context(store.scratch()) for each in request.volumes}
@@ -90,7 +90,8 @@ async def _make_room(place: Path, needed: int) -> None:
 
 
 async def _capture(store: VolumeStore, places: Mapping[str, Path], frozen: Frozen, clock: Clock) -> float:
-    """Returns the seconds for which the containers were frozen."""
+    """Copies each volume into its directory in `places`, all at one instant. Returns the seconds for which containers
+    were frozen."""
     targets = {store.local(name): place / CONTENT for name, place in places.items()}
     scratch, seconds = next(iter(places.values())), 0.0
 

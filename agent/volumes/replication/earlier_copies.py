@@ -14,13 +14,15 @@ from agent.volumes.store import VolumeStore
 
 
 def moments(store: VolumeStore, name: str) -> list[Timestamp]:
-    """The moments that the copies before the newest one show."""
+    """The points in time of this node's retained older copies of the volume, newest first."""
     return [about.contents_at for about, _ in store.copies.earlier(name)]
 
 
 @asynccontextmanager
 async def earlier_copy(store: VolumeStore, name: str, at: Timestamp) -> AsyncIterator[Path]:
-    """The files of the newest copy up to this time, for reading only. Rounds continue meanwhile. Raises SwarmError."""
+    """Yields a directory with the newest copy that is not later than `at`. The caller must not write to it.
+
+    Replication continues meanwhile. Raises SwarmError."""
     async with store.scratch() as directory:
         async with store.copies.hold(name, interrupt_after=LOCK_TIMEOUT / 2):
             newest = store.copies.complete(name)

@@ -24,9 +24,10 @@ type Frozen = Callable[[Callable[[], Iterable[str]]], AbstractAsyncContextManage
 
 
 class Freezer:
-    """Freezes containers while their volumes are captured.
+    """Freezes containers while their volumes are copied.
 
-    `place` lists the frozen containers, so that a new agent thaws what a killed one left."""
+    The directory `place` has a file for each frozen container. So a new agent process can thaw what a killed one left
+    frozen."""
 
     def __init__(self, runtime: Runtime, place: Path) -> None:
         self.runtime = runtime
@@ -35,7 +36,8 @@ class Freezer:
         self._admitted_until = 0.0
 
     async def admit(self) -> None:
-        """Waits for the thaw, and briefly delays the next freeze. Call this before a command starts in a container."""
+        """Waits until no container is frozen for a copy, and briefly delays the next freeze. Call this before an `exec`
+        starts."""
         async with self._lock:
             self._admitted_until = asyncio.get_running_loop().time() + EXEC_GRACE
 
@@ -63,7 +65,10 @@ class Freezer:
 
     @asynccontextmanager
     async def prepared(self, users: Sequence[str], commands: types.VolumeCopies) -> AsyncIterator[None]:
-        """Runs the volume's commands in its containers, before and after a copy. It freezes nothing."""
+        """Runs the volume's `before` command in each running container of `users`, and its `after` command when the
+        block ends.
+
+        It freezes nothing."""
         running = []
         for user in users:
             state = await self.runtime.state(user)

@@ -24,16 +24,18 @@ SAME_AGE = 180.0  # seconds; the managers know the time of a copy without a vers
 
 
 def superseded_name(store: VolumeStore, name: str, now: float) -> str:
-    """A free name for older contents of a volume. `now`: seconds since the epoch."""
+    """An unused volume name `NAME.before-TIME` for the replaced contents of a volume. `now` is in seconds since the
+    epoch."""
     while exists(store.path(aside := superseded_volume(name, now))):
         now += 1
     return aside
 
 
 async def activate(store: VolumeStore, volume: types.Volume, node_id: str, clock: Clock) -> None:
-    """Puts the current contents in the volume's place. Node `node_id` calls this before a container uses the volume.
+    """Makes the volume's directory hold the contents that the managers chose: this node's copy, its own files, or none.
 
-    It can be interrupted at any point and repeated. Raises SwarmError."""
+    The node `node_id` calls this before a container uses the volume. It can be interrupted at any point and repeated.
+    Raises SwarmError."""
     if not volume.home.node_id:
         return
     if volume.home.node_id != node_id or volume.home.HasField("leaving_since"):
@@ -80,16 +82,18 @@ async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> N
 
 
 def _has_all_writes(copy: About | None, own: About | None) -> bool:
-    """Whether the copy certainly has all writes of the node's own contents.
+    """Whether the copy certainly has all writes of this node's own volume of that name.
 
-    Only the version of contents that had a primary node counts their writes."""
+    False if that volume never had a primary node, because its version then does not advance with writes."""
     if copy is None or own is None or not (own.volume_id and own.version.branches):
         return False
     return volume_versions.contains(copy.version, own.version)
 
 
 def on_primary(taken: About, volume: types.Volume, epoch: int, *, is_copy: bool = False) -> About:
-    """The metadata of contents that the primary node activates. A copy supersedes the contents that it was made of."""
+    """The metadata that the contents `taken` get when the primary node puts them into use.
+
+    If they are a copy (`is_copy`), the new version supersedes the contents from which that copy was made."""
     version = volume_versions.on_primary(taken.version, volume, epoch)
     about = About(volume=volume.spec.name, volume_id=volume.id, generation=volume.home.generation)
     about.version.CopyFrom(volume_versions.superseding(version, [taken.version.term] if is_copy else []))
@@ -102,7 +106,9 @@ def on_primary(taken: About, volume: types.Volume, epoch: int, *, is_copy: bool 
 
 
 def _record(store: VolumeStore, volume: types.Volume, taken: About | None, *, is_copy: bool = False) -> None:
-    """Records that this node has activated `taken`, or if that is None, the contents that are in place."""
+    """Writes the volume's metadata after this node has put the contents `taken` into use.
+
+    If `taken` is None, the files that were in the volume's directory stay in use."""
     name = volume.spec.name
     with store.history.changing(name) as about:
         about.CopyFrom(on_primary(about if taken is None else taken, volume, store.swarm.epoch(), is_copy=is_copy))
@@ -112,16 +118,18 @@ def _record(store: VolumeStore, volume: types.Volume, taken: About | None, *, is
 
 
 def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> None:
-    """Records beside this node's contents that the volume continued on another node. A snapshot restore cannot undo that.
+    """Records in the metadata of this node's old contents that the volume is now used on the node `node_name`.
 
-    Raises OSError."""
+    The record is on this node's disk, so restoring a snapshot of the managers' state cannot undo it. Raises OSError."""
     with store.history.changing(volume.spec.name) as about:
         if (successor := successor_of(about, volume, node_name, store.swarm.epoch())) != about.successor:
             about.successor.CopyFrom(successor)
 
 
 def successor_of(own: About, volume: types.Volume, node_name: str, epoch: int) -> types.Successor:
-    """What this node's contents should say of their successor, now that the volume's primary node is `node_name`."""
+    """The value for the field `successor` of this node's contents, now that the volume's primary node is `node_name`.
+
+    The field names the node and term that have replaced them. It stays as it is if they were not replaced."""
     current = on_primary(About(), volume, epoch)
     if not is_succeeded(own, current):
         return own.successor
@@ -129,7 +137,10 @@ def successor_of(own: About, volume: types.Volume, node_name: str, epoch: int) -
 
 
 async def set_namesakes_aside(store: VolumeStore, clock: Clock) -> None:
-    """Frees the names of the namesakes that have moved away, so other slots may get volumes here. Raises OSError, InUse."""
+    """Renames what the move of a namesake has left on this node to `NAME.before-TIME`. Raises OSError, InUse.
+
+    Namesakes are unrelated volumes that have the same name on several nodes. Another slot can then get a volume of that
+    name here."""
     for about in await asyncio.to_thread(store.own):
         name, is_namesake = about.volume, about.volume_id.startswith(volume_versions.NAMESAKE)
         if is_namesake and volume_versions.is_left_behind(about) and not store.users(name):
@@ -140,7 +151,7 @@ async def set_namesakes_aside(store: VolumeStore, clock: Clock) -> None:
 
 
 def is_succeeded(own: About, current: About) -> bool:
-    """Whether the decision for the `current` contents has discarded those of this node."""
+    """Whether the managers have replaced this node's contents, `own`, when they chose the `current` ones."""
     is_earlier = own.volume_id == current.volume_id and own.generation < current.generation
     return is_earlier or (
         volume_versions.has_version(own) and volume_versions.supersedes(current.version, own.version.term)
@@ -160,9 +171,10 @@ def _check_still_here(store: VolumeStore, volume: types.Volume, own: About | Non
 
 
 async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About, clock: Clock) -> None:
-    """Sets this node's copy aside if `incoming` lacks some of its writes. Call this before `incoming` replaces it.
+    """Keeps this node's copy as a volume `NAME.before-TIME` if the `incoming` contents lack some of its writes.
 
-    Raises Conflict if no decision has discarded those, and other SwarmErrors."""
+    Call this before `incoming` replaces the copy. Raises Conflict if the managers have not decided to give up those
+    writes. Also raises other SwarmErrors."""
     name = volume.spec.name
     async with store.copies.hold(name, interrupt_after=0):
         copy = store.copies.complete(name)
@@ -179,7 +191,9 @@ async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About
 
 
 def must_keep(copy: About, incoming: About, volume: types.Volume) -> bool:
-    """Whether a copy has to be set aside before `incoming` replaces it. Raises Conflict if it must stay the copy."""
+    """Whether a copy must be saved under another name before `incoming` replaces it.
+
+    Raises Conflict if it must not be replaced at all, because it has writes that `incoming` should have had."""
     sent = About(volume_id=volume.id, generation=incoming.generation, version=incoming.version)
     relation = volume_versions.compare(sent, copy)
     if relation in (Relation.NEWER, Relation.DIVERGED):

@@ -12,13 +12,14 @@ MAX_PAUSE = 2.0  # seconds, however many volumes there are
 
 
 class ScanPace:
-    """Lets a loop look at `rate` volumes a second in the long run. The changes during a pause share the next pass."""
+    """Limits a loop to `rate` volumes a second on average. The loop's next iteration handles all changes during a
+    pause."""
 
     def __init__(self, rate: float) -> None:
         self._limit = RateLimit(rate, BURST * rate)
 
     async def pause(self, volumes: int) -> None:
-        """Waits until a pass over so many volumes is due."""
+        """Sleeps until the rate allows the loop to look at this number of volumes."""
         cost = min(volumes, MAX_PAUSE * self._limit.rate)
         now = asyncio.get_running_loop().time()
         if wait := self._limit.take(None, now, cost):

@@ -1,4 +1,4 @@
-"""Passes the patches of a call to the thread that writes them (`blocks.spares`)."""
+"""Passes the patches (changed blocks) from a gRPC stream to the thread that writes them (`blocks.spares`)."""
 
 import asyncio
 import contextlib
@@ -22,7 +22,10 @@ CHECKED_BYTES = 16 << 20  # between two checks of the free space
 async def apply_patches(
     copies: CopyStore, volume: str, target: Path, patches: AsyncGenerator[FilePatch]
 ) -> AsyncGenerator[CopyTransfer]:
-    """Applies the patches. Meanwhile it yields empty responses, because a file may have to be copied whole."""
+    """Writes the patches into the incoming copy at `target`.
+
+    That can take long, because a file may have to be copied whole. So it regularly yields an empty response, which
+    shows the sender that this node is alive."""
     spares, loop, abandoned = copies.spares(volume), asyncio.get_running_loop(), threading.Event()
     room = 0.0  # bytes until the next check
 

@@ -1,4 +1,4 @@
-"""The files of a capture (`capture`), until they become a tree."""
+"""Holds the files that a point-in-time copy (`capture`) has collected, and builds the directory tree from them."""
 
 import errno
 import os
@@ -28,7 +28,7 @@ type _Found = tuple[bytes, int, os.stat_result]  # a relative path, an O_PATH de
 
 @dataclass(frozen=True)
 class Limits:
-    """The times and sizes that steer a capture and a round."""
+    """The time and size limits for capturing a volume and for a round of replication."""
 
     max_frozen: float = 10.0  # seconds; a copy that needs longer fails, and the containers resume
     short_pass: float = 1.0  # seconds; after a pass that took no longer, little is left
@@ -50,13 +50,16 @@ def has_reflinks(source: Path, directory: Path) -> bool:
 
 
 class Pool:
-    """The three steps. They block, and return early once `abandoned` is set."""
+    """A scratch directory with the files for a point-in-time copy of `source`, one for each inode.
+
+    The caller first adds files while the containers run, then adds the rest while they are frozen, and then calls
+    `build`. The methods block. They raise InterruptedError once `abandoned` is set."""
 
     def __init__(
         self, source: Path, directory: Path, listing: IO[bytes], limits: Limits, patches: Patches | None, *, whole: bool
     ) -> None:
         self._limits, self._patches = limits, patches
-        self.followed: set[bytes] = set()  # files that are not settled, and whose changed blocks are known
+        self.followed: set[bytes] = set()  # files that may still be written, and whose changed blocks are known
         self.directory = directory
         self.abandoned = False
         self._source, self._listing, self._whole = source, listing, whole
@@ -72,7 +75,9 @@ class Pool:
         self._changed: dict[bytes, os.stat_result | None] = {}  # at the captured moment; None if the path is gone
 
     def add_listed(self, unsent: Iterable[bytes]) -> None:
-        """Adds all directories, and for a whole capture all files. `unsent`: files that count as changed."""
+        """Adds all directories of the file list, and for a `whole` capture all its files.
+
+        The later steps copy the files in `unsent` even if they have not changed."""
         self.directory.mkdir(exist_ok=True)
         wanted = {}
         for each in records(self._listing.fileno()):
@@ -92,12 +97,15 @@ class Pool:
         self._missed.update(unsent)
 
     def add_ahead(self, changed: list[bytes], settled: Settled) -> None:
+        """Copies the changed and new files while the containers still run. Small files that may still be written are
+        left for the freeze."""
         self._settled = settled
         visit = partial(self._visit, self._missed.union(changed), with_new=True)
         self._check_room(visit)
         self._add_ahead(visit())
 
     def keep_up(self) -> None:
+        """Copies the newly changed blocks of the files in `followed`."""
         self._add_ahead(self._visit(self.followed))
 
     def _add_ahead(self, found: Iterator[_Found]) -> None:
@@ -113,9 +121,9 @@ class Pool:
         self.followed = followed
 
     def _is_worth_following(self, status: os.stat_result) -> bool:
-        """Whether to follow the file's writes block by block: it is large, or not settled.
+        """Whether to track the file's writes block by block: it is large, or a direct write to it may still be running.
 
-        A database with direct writes may have many small files that rest, but are not settled yet."""
+        A database with direct writes may have many small files of the second kind, although they are idle."""
         return status.st_size >= self._limits.large_bytes or status.st_ino in self._settled.but
 
     def add_rest(self, changed: list[bytes]) -> None:
@@ -149,9 +157,9 @@ class Pool:
             write_attributes(directory, attributes)
 
     def _update_list(self) -> None:
-        """Puts the changed files into the list.
+        """Updates the file list with the files that have changed.
 
-        It also captures the unchanged names of captured files, or rsync would break their hard links."""
+        It also adds the other hard links of each captured file to the capture, or rsync would break those links."""
         found = {path: status for path, status in self._changed.items() if status is not None}
         linked = {version(status): self._files[path] for path, status in found.items() if path in self._files}
         with tempfile.TemporaryFile() as new:
@@ -167,7 +175,9 @@ class Pool:
                 shutil.copyfileobj(new, listing)
 
     def _visit(self, paths: Iterable[bytes], *, with_new: bool = False) -> Iterator[_Found]:
-        """Yields those of the paths that exist. `with_new`: also whatever is in their directories but not in the list."""
+        """Yields the path, an O_PATH descriptor and the status of each of the `paths` that exists.
+
+        If `with_new` is set, it also yields what the visited directories contain and the file list lacks."""
         waiting = sorted(paths, reverse=True)
         with Tree(str(self._source)) as tree:
             while waiting:
@@ -188,7 +198,8 @@ class Pool:
                     waiting += (join(path, name) for name in set(tree.names(path)).difference(listed))
 
     def _check_room(self, visit: Callable[[], Iterator[_Found]]) -> None:
-        """Fails before the pool fills the disk that the containers use."""
+        """Raises ResourceExhausted if the files that `visit` yields do not fit on the disk, which the containers use
+        too."""
         if not has_reflinks(self._source, self.directory):
             copied = (status for path, _, status in visit() if self._patches is None or not self._patches.follows(path))
             sizes = {_inode(status): 512 * status.st_blocks for status in copied if stat.S_ISREG(status.st_mode)}
@@ -245,7 +256,8 @@ class Pool:
     def _copy(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
         """Copies the whole file, or updates its copy in place.
 
-        Returns whether comparing the file is quicker than copying it again. A copy skips holes."""
+        Returns whether the next update should be in place too. That is quicker only for a large file with few holes,
+        because a new copy skips holes."""
         is_dense = self._limits.large_bytes <= status.st_size <= 2 * 512 * status.st_blocks
         if is_dense and not is_new and not has_reflinks(self._source, self.directory):
             self._update_in_place(old, new, status.st_size)

@@ -1,8 +1,9 @@
 """Replicates the volumes whose primary node is this one, and reports this node's volumes and copies to the managers.
 
-Each of these volumes gets a round (`rounds`) every minute, or as its settings say. The volumes of a set get theirs together
-(`sets`), as soon as one is due. If a volume leaves this node, its last round waits until no container uses it. Then the copies
-are complete, and are marked as final. Between the rounds, the copies are compared with the volume (`comparison`).
+A *round* (`rounds`) brings the copies of a volume up to date. Each volume gets one every minute, or as its settings
+say. The volumes of a copy set get their round together (`sets`), as soon as one of them is due. If a volume leaves this
+node, its last round waits until no container uses it. Then the copies have all writes, and are marked as final. Between
+the rounds, the copies are compared with the volume (`comparison`).
 """
 
 import asyncio
@@ -103,7 +104,7 @@ class PrimaryVolumes:
                 self.store.expected.add(used.name)
 
     def assigned(self) -> None:
-        """Looks for work after new assignments. It costs nothing on a node without volumes."""
+        """Wakes the loop, because the managers have sent new assignments. It does nothing on a node without volumes."""
         if self.used or self._reported or self._progress or self.mirror().every(types.Volume):
             self.changed()
 
@@ -112,7 +113,8 @@ class PrimaryVolumes:
         self._changed.beat()
 
     async def stop_copying(self, name: str) -> None:
-        """Ends the round of a removed volume. Its next pass would create the copies again after their removal."""
+        """Cancels the replication of a removed volume. Otherwise it would create the copies again after their
+        removal."""
         volume = self.store.swarm.declared(name)
         if volume is not None:
             self._progress.pop(volume.id, None)
@@ -120,9 +122,11 @@ class PrimaryVolumes:
                 await cancel_and_wait(self._running[volume.id])
 
     async def catch_up(self, name: str) -> None:
-        """Waits for a new round, unless copying fails or takes too long.
+        """Starts a round of replication for the volume, and waits for it. Returns early if copying fails or takes too
+        long.
 
-        The managers learn of this round in time: nodes report their copies when the primary is lost (`is_last_copy`)."""
+        It does not wait for a report to the managers. Nodes report their copies at once when the primary node is lost
+        (`may_be_last_copy`)."""
         volume = self.store.swarm.declared(name)
         if volume is None or volume not in self.mine():
             return
@@ -189,14 +193,15 @@ class PrimaryVolumes:
                 await pace.pause(max(len(used), len(held)))
 
     async def _until_any_volume(self, changed: asyncio.Event) -> None:
-        """A node without volumes only looks for one that the operator has put in place."""
+        """Waits until `changed` is set or a volume appears on the disk, where the operator may have put it by hand."""
         while not changed.is_set() and not await asyncio.to_thread(self.store.used):
             await self._changed.wait_until(changed.is_set, timers.about(CHECK_INTERVAL))
 
     def describe(self, description: types.NodeDescription) -> None:
-        """Adds the volumes and copies to a description that is about to be sent. Reads files.
+        """Adds this node's volumes and copies to a node description that is about to be sent. Reads files.
 
-        They may have changed since `run` asked for it. So `run` compares them with what was sent, not with what it saw."""
+        They may have changed since `run` asked for a report. So this method records what it adds, and `run` detects
+        changes against that."""
         self._reported, contents = self.held(), self.store.contents()
         description.volumes.extend(self._reported)
         description.contents.extend(contents)
@@ -216,7 +221,8 @@ class PrimaryVolumes:
         )
 
     def _has_urgent_news(self, held: Sequence[types.HeldVolume]) -> bool:
-        """Whether the managers need the exact time of a copy now."""
+        """Whether the managers need the exact time of a copy now: for a failover or move, or because it is newer than
+        the last backup."""
         return any(
             is_last_copy(each, volume, self.clock.wall()) or has_passed_backup(each, volume, self._reported)
             for each in held
@@ -224,9 +230,12 @@ class PrimaryVolumes:
         )
 
     async def _adopt(self) -> bool:
-        """Activates volumes without waiting for a new task: containers may use them already, or their service is stopped.
+        """Applies the managers' choice of each volume's primary node to this node's disk. Returns False if any volume
+        failed.
 
-        Returns False if that failed for any volume."""
+        If this node is the primary node, it puts the right contents into use. It does not wait for a new task, because
+        containers may use the volume already, or its service may be stopped. If another node is the primary node, this
+        node marks its old contents as replaced."""
         known = {about.volume: about for about in await asyncio.to_thread(self.store.history.all)}
         store, mirror, has_worked = self.store, self.mirror(), True
         for volume in list(mirror.every(types.Volume)):
@@ -254,7 +263,7 @@ class PrimaryVolumes:
         return about is not None and about.version.term == term_of(volume, self.store.swarm.epoch())
 
     def _can_activate(self, volume: types.Volume) -> bool:
-        """Whether the contents are on this node, and stay here."""
+        """Whether this node has the files that the volume should use, and the volume is not leaving this node."""
         primary, name = volume.home, volume.spec.name
         if _is_leaving(volume):
             return False
@@ -263,7 +272,8 @@ class PrimaryVolumes:
         return self.store.copies.complete(name) is not None
 
     def held(self) -> Sequence[types.HeldVolume]:
-        """This node's contents and copies of volumes that have a primary node. Reads files."""
+        """Describes this node's volumes that have or had it as their primary node, and its copies of other volumes.
+        Reads files."""
         found = {
             about.volume: types.HeldVolume(
                 name=about.volume,
@@ -285,6 +295,7 @@ class PrimaryVolumes:
         return [found[name] for name in sorted(found)]
 
     def _own(self, about: About) -> types.HeldVolume:
+        """Builds the report of one of this node's own volumes, with the state of its replication and of its move."""
         progress = self._progress.get(about.volume_id, ReplicationState())
         held = types.HeldVolume(name=about.volume, generation=about.generation, problem=progress.problem)
         held.volume_id = about.volume_id
@@ -306,13 +317,15 @@ class PrimaryVolumes:
     # ---------------------------------------------------------------------------------------------------------- rounds
 
     def mine(self) -> list[types.Volume]:
-        """The volumes whose primary node is this one, and that a container has used here."""
+        """The volumes whose primary node is this one, and whose current generation this node has put into use."""
         here = [volume for volume in self.mirror().every(types.Volume) if volume.home.node_id == self.node_id]
         own = {about.volume_id: about.generation for about in self.store.own()} if here else {}
         return [volume for volume in here if own.get(volume.id, 0) >= volume.home.generation]
 
     def _track(self, volume: types.Volume) -> ReplicationState:
-        """The state of one of `mine`. A volume that has none yet gets one, and with it its first round."""
+        """Returns the replication state of a volume whose primary node is this one.
+
+        If the volume has no state yet, this creates one and wakes the loop, which starts its first round."""
         if volume.id not in self._progress:
             self._progress[volume.id] = ReplicationState()
             self.changed()
@@ -325,7 +338,7 @@ class PrimaryVolumes:
                 await self._changed.wait()
 
     async def _schedule(self, group: asyncio.TaskGroup) -> None:
-        """Begins the rounds that are due."""
+        """Starts each round of replication when it is due, until cancelled."""
         pace = ScanPace(SCHEDULING_RATE)
         while True:
             await pace.pause(len(self._progress))
@@ -348,7 +361,10 @@ class PrimaryVolumes:
             await self._wait(wake_at - now)
 
     def _sets(self, now: float) -> Iterable[list[types.Volume]]:
-        """The volumes that need rounds, grouped by those that get them together. Forgets the state of those that have left."""
+        """Groups the volumes that need replication by copy set, so that each group shares one round.
+
+        A volume is copied alone if it has no set, is leaving this node, or has delayed its set for too long. The state
+        of volumes that have left this node is dropped."""
         mine = {each.id: each for each in self.mine() if each.id in self._progress}
         self._progress = {id_: each for id_, each in self._progress.items() if id_ in mine or id_ in self._running}
         self._comparisons.follow(mine.values())
@@ -366,6 +382,7 @@ class PrimaryVolumes:
         return sets.values()
 
     def _due(self, volumes: Sequence[types.Volume], now: float) -> float:
+        """The monotonic time at which the next round for this group of volumes is due."""
         due = min(self._progress[each.id].due(each) for each in volumes)
         due = min([due, *(self._comparisons.round_due(each) for each in volumes if not _is_leaving(each))])
         if due <= now and any(
@@ -375,12 +392,15 @@ class PrimaryVolumes:
         return max(due, *(self._progress[each.id].rests_until(each) for each in volumes))
 
     def _has_stopping_tasks(self, volume: types.Volume) -> bool:
-        """Whether a volume that leaves this node only waits for its tasks. They may have a long grace period."""
+        """Whether tasks still use the volume, and no standalone container does.
+
+        The caller asks this of a volume that is leaving this node. Its tasks are stopping, but may have a long grace
+        period."""
         users = self.store.users(volume.spec.name)
         return bool(users) and not any(map(self.store.is_standalone, users))
 
     async def _copy(self, volumes: Sequence[tuple[types.Volume, ReplicationState]]) -> None:
-        """One round of a volume or a set."""
+        """Runs one round of replication for a volume or a copy set, and records the result for each volume."""
         from agent.volumes.replication.sets import SetRound
 
         began, set_round = self.clock.monotonic(), secrets.token_hex(8) if len(volumes) > 1 else ""
@@ -416,7 +436,10 @@ class PrimaryVolumes:
     async def _compare(
         self, volume: types.Volume, progress: ReplicationState, targets: Mapping[str, CopyTarget], made: Round
     ) -> None:
-        """Lets the comparisons judge what a round has made. That ends as soon as stopped tasks wait for the next round."""
+        """Lets the volume's comparisons recheck their mismatches after the round `made`.
+
+        The check is cancelled as soon as a move or a shutdown needs the next round, because tasks are stopped for
+        that."""
 
         def is_awaited() -> bool:
             current = self.mirror().find(types.Volume, volume.id) or volume
@@ -435,7 +458,9 @@ class PrimaryVolumes:
     def _member(
         self, volume: types.Volume, progress: ReplicationState, set_round: str, receivers: set[str]
     ) -> VolumeInSet:
-        """The volume as a member of a set's round. `receivers` are those of the whole round."""
+        """Builds the volume's part of a round: its target nodes, and the function that copies it.
+
+        `receivers` are the ids of the nodes that get any volume of this round."""
         from agent.volumes.replication.sets import VolumeInSet
         from agent.volumes.replication.transfer import CopyTarget
 
@@ -454,7 +479,13 @@ class PrimaryVolumes:
         return VolumeInSet(partial(self._round, volume, progress, targets, set_round), targets)
 
     async def _why_not_wait(self, volume: types.Volume, peer: dispatcher.NodePeer, others: Collection[str]) -> str:
-        """See `CopyTarget`. A silent peer must not delay stopped tasks, or the `others` that get the same round."""
+        """Returns why a stalled transfer to `peer` should be aborted, or an empty string if it should keep waiting.
+
+        It is aborted only if the peer does not answer, and one of these holds:
+
+        * The move is over, or the peer should no longer get a copy.
+        * Another receiver does answer. A silent peer must not delay stopped tasks, or the `others` that get the same
+          round."""
         current, peers = self.mirror().find(types.Volume, volume.id) or volume, self.mirror().peers
         is_move_over = _is_leaving(volume) and current.home.leaving_since != volume.home.leaving_since
         if is_move_over or peer.node_id not in copied_to(current):
@@ -473,6 +504,8 @@ class PrimaryVolumes:
         set_round: str,
         freeze: Quiesce,
     ) -> Round:
+        """Copies one volume to its `targets`, and returns the result. A volume that is leaving is locked against
+        containers meanwhile."""
         from agent.volumes.blocks.patches import Baseline
         from agent.volumes.replication.rounds import copy_round
 
@@ -511,6 +544,7 @@ class PrimaryVolumes:
         )
 
     def _record(self, volume: types.Volume, progress: ReplicationState, targets: Collection[str], made: Round) -> None:
+        """Stores the result of the round `made` in the volume's replication state, `progress`."""
         name, primary = volume.spec.name, volume.home
         is_leaving = primary.HasField("leaving_since")
         progress.reached = frozenset(targets) - frozenset(made.problems)
@@ -551,15 +585,17 @@ def _is_leaving(volume: types.Volume) -> bool:
 
 
 def _is_sent_ahead(volumes: Sequence[types.Volume]) -> bool:
-    """Whether their round serves only a move, and no stopped task waits for it."""
+    """Whether these volumes are copied only to prepare a move, and no stopped task waits for that copy yet."""
     return all(each.home.next_node_id and not each.copies and not _is_leaving(each) for each in volumes)
 
 
 def _receivers(volume: types.Volume) -> Sequence[str]:
-    """The nodes that get the next round. Stopped tasks do not wait for the other copies."""
+    """The ids of the nodes that get the volume's next round.
+
+    In the last step of a move, that is only the destination, so that the stopped tasks do not wait for other copies."""
     return [volume.home.next_node_id] if _is_leaving(volume) and volume.home.next_node_id else copied_to(volume)
 
 
 def _route(sender: str, peer: dispatcher.NodePeer) -> str:
-    """What errors call the receiver of a copy: `node w1 (w2 → 10.0.0.1:7946)`."""
+    """The name of a copy's receiver in error messages: `node w1 (w2 → 10.0.0.1:7946)`."""
     return f"node {peer.name} ({sender} → {with_default_port(peer.address, peer.agent_port or AGENT_PORT)})"

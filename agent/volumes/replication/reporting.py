@@ -13,7 +13,9 @@ OVERDUE = 5.0  # seconds by which a copy may be late before its primary node see
 
 
 def without_progress(report: types.Contents) -> types.Contents:
-    """Clears what each round advances in `report`, because that alone is no reason to send a new one."""
+    """Clears the time and the version's position in the report of a copy, and returns that report.
+
+    Each round of replication advances both, and that alone is no reason to send a new report."""
     if report.HasField("contents_at"):
         report.ClearField("contents_at")
         if report.version.branches:
@@ -22,7 +24,10 @@ def without_progress(report: types.Contents) -> types.Contents:
 
 
 def order_for_cutting(description: types.NodeDescription, declared: Iterable[types.Volume]) -> None:
-    """Sorts the lists of volumes, whose ends may be cut off. Moving volumes come first, and leftovers last."""
+    """Sorts the description's lists of volumes by importance, because a description that is too large loses their ends.
+
+    Moving volumes come first, and replaced contents last. It also sets `left_behind` on the volumes that a move or
+    failover has left here."""
     moving = {volume.spec.name for volume in declared if volume.home.next_node_id}
     left = {each.name for each in description.contents if is_left_behind(each) and not each.HasField("contents_at")}
     for used in description.used_volumes:
@@ -45,13 +50,17 @@ def differs(reported: Sequence[types.HeldVolume], held: Sequence[types.HeldVolum
 
 
 def is_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bool:
-    """Whether the primary node seems lost. Then this copy may become the volume, and the managers need its exact time."""
+    """Whether no newer copy may follow: the volume is leaving its primary node, or the next copy is overdue.
+
+    This copy may then become the volume, so the managers need its exact time."""
     next_at = seconds_of(held.contents_at) + (seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL)
     return held.HasField("contents_at") and (volume.home.HasField("leaving_since") or now > next_at + OVERDUE)
 
 
 def has_passed_backup(held: types.HeldVolume, volume: types.Volume, reported: Sequence[types.HeldVolume]) -> bool:
-    """Whether a copy is newer than the last backup, while the managers still think it older and would advise a restore."""
+    """Whether a copy has become at least as new as the last backup since this node reported it.
+
+    Until the next report, the managers think that the copy is older, and would advise a restore."""
     backup_at = seconds_of(volume.backup.contents_at)
     known = (seconds_of(each.contents_at) for each in reported if each.volume_id == held.volume_id)
     return next(known, 0.0) < backup_at <= seconds_of(held.contents_at)

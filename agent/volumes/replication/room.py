@@ -70,9 +70,10 @@ class RoomReporter:
 
 
 async def _measure(store: VolumeStore, subjects: Subjects) -> list[VolumeRoom]:
-    """Measures the volumes, and the room for their copies and backups.
+    """Measures the sizes of the volumes, and the disk space that is available for their copies and backups.
 
-    The files of a running backup or round count as room, because they go away or become the copy."""
+    The files of a running backup or transfer are added to the available space, because they go away or become the
+    copy."""
     if not any(subjects):
         return []
     await TRASH.until_empty()
@@ -102,7 +103,10 @@ def _has_reflinks(store: VolumeStore) -> bool:
 
 
 def _differs(reported: Sequence[VolumeRoom], measured: Sequence[VolumeRoom]) -> bool:
-    """Whether a warning may begin or end. A node that awaits a copy does not know its size."""
+    """Whether the new measurements could start or end a warning about disk space.
+
+    A node that waits for a first copy does not know the volume's size. So it also reports whenever its free space has
+    grown by the factor GROWTH."""
     old, new = ({(each.name, each.HasField("room_bytes")): each for each in some} for some in (reported, measured))
     return old.keys() != new.keys() or any(
         each.room_bytes > GROWTH * old[key].room_bytes for key, each in new.items() if not each.size_bytes

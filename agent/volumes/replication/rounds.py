@@ -1,4 +1,6 @@
-"""Makes one copy of a volume on other nodes, as the volume is at one moment.
+"""Runs one *round* of replication: it copies a volume to other nodes, as the volume is at one moment.
+
+A *pass* is one run of rsync. A *partial* pass sends only the files that have changed since the pass before it.
 
 A round first sends the differences while containers run. Then this node captures the files that have changed since (`capture`),
 and freezes the containers for the end of that. After the thaw, a partial pass sends the captured files.
@@ -45,13 +47,13 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class Round:
-    """The result of one round."""
+    """The result of one round of replication, which copies a volume to other nodes."""
 
     contents_at: float  # seconds since the epoch
     froze: float  # seconds
     sent: int  # bytes
     problems: Mapping[str, SwarmError] = field(default_factory=dict)  # node id → why it has no new copy
-    ahead: frozenset[str] = frozenset()  # the nodes that took all but the last differences
+    ahead: frozenset[str] = frozenset()  # the nodes that got all passes before the freeze
     comparisons: Mapping[str, ComparisonRecord] = field(default_factory=dict)  # of the nodes that took a pass
 
 
@@ -68,12 +70,16 @@ async def copy_round(
     baseline: Baseline | None = None,
     limits: Limits = LIMITS,
 ) -> Round:
-    """Copies `source` to all targets, which are keyed by node id. In the context `quiesce()` no container changes the files.
+    """Copies `source` to all `targets`, which are keyed by node id. Raises SwarmError if the files cannot be quiesced
+    or captured.
 
-    `start` names the volume. `changing`: files change even then, because a command prepared the containers instead.
-    `is_unused`: no container gets the volume during the whole round, as in one that has `left_at`.
-    `scratch` makes a directory for a capture. Pass the same `baseline` to each round of a volume.
-    Raises SwarmError if the files cannot be quiesced or captured."""
+    * `start` names the volume.
+    * `quiesce()` is a context in which no container changes the files.
+    * `changing` says that files change even in that context, because it runs a command instead of freezing the
+      containers.
+    * `is_unused` says that no container gets the volume during the whole round. A `start` with `left_at` implies that.
+    * `scratch` makes a directory for a local capture of the last changes.
+    * `baseline` tracks the changed blocks of large files. Pass the same one to each round of a volume."""
     passes = _Passes(targets)
     round_steps = _RoundSteps(start, source, passes, quiesce, clock, changing, limits, baseline or Baseline())
     try:
@@ -98,7 +104,7 @@ async def copy_round(
 
 @dataclass
 class _RoundSteps:
-    """The steps of one round."""
+    """The steps and the state of one round of replication. `copy_round` chooses which steps run."""
 
     start: CopyTransfer.Start
     source: Path
@@ -132,7 +138,10 @@ class _RoundSteps:
         self.passes.base, self.passes.patched = self.baseline.moment, self.baseline.busy()
 
     async def send_ahead(self, *, until_exact: bool = False) -> None:
-        """Sends differences until little is left. `until_exact`: or until a partial pass can follow."""
+        """Repeats rsync passes while the containers run, until little is left to send.
+
+        With `until_exact`, it also stops after a pass in which rsync failed on no file. A partial pass can then send
+        the rest."""
         start = deepcopy(self.start)
         start.moment = self.moment
         start.ClearField("contents_at")
@@ -147,7 +156,11 @@ class _RoundSteps:
                 break
 
     async def send_captured(self, scratch: Callable[[], AbstractAsyncContextManager[Path]]) -> None:
-        """Completes the copies if it can. Afterwards, little is left for the targets that still wait."""
+        """Captures the last changes locally during a short freeze, and sends them after the thaw. That completes the
+        copies.
+
+        If that fails, further passes leave little to send to the remaining targets, and the caller uses
+        `send_frozen`."""
         passes = self.passes
         targets, unsent = passes.waiting(), passes.patched
         passes.patched = ()
@@ -215,14 +228,15 @@ class _RoundSteps:
         self.froze += self.clock.monotonic() - began
 
     async def _list(self) -> float:
-        """Returns the monotonic time at which the disk was synced."""
+        """Syncs the disk, and lists the volume's files. Returns the monotonic time at which the sync ended."""
         self.settled = await settle(self.source, self.clock, self.limits)
         synced = self.clock.monotonic()
         await write_list(self.source, self.settled, self.passes.listing)
         return synced
 
     def _last(self, moment: str = "") -> CopyTransfer.Start:
-        """Starts a pass that completes the copy."""
+        """Builds the first message of the round's last pass. Its `contents_at` tells the receiver that the copy is then
+        complete."""
         last = deepcopy(self.start)
         last.moment = moment
         last.contents_at.CopyFrom(timestamp(self.at))
@@ -230,7 +244,7 @@ class _RoundSteps:
 
 
 class _Passes:
-    """Passes to several targets at once. A target that fails gets no further ones."""
+    """Runs each rsync pass to several target nodes at once. A target that fails gets no further passes."""
 
     def __init__(self, targets: Mapping[str, CopyTarget]) -> None:
         self.listing = tempfile.TemporaryFile()  # noqa: SIM115  `copy_round` closes it
@@ -245,7 +259,7 @@ class _Passes:
         self._running: dict[str, tuple[asyncio.Task[int], Steps]] = {}
 
     def waiting(self) -> list[str]:
-        """The targets that get the next pass."""
+        """The ids of the nodes that get the next pass: they have neither failed nor got a complete copy."""
         return [id_ for id_ in self._targets if id_ not in self.problems and id_ not in self.done]
 
     async def send(
@@ -257,7 +271,7 @@ class _Passes:
         partial: bool = False,
         patches: Patches | None = None,
     ) -> None:
-        """A pass that no container waits for."""
+        """Runs one whole rsync pass to all waiting targets, without pausing for a freeze of the containers."""
         self.begin(start, source, changing=changing, partial=partial, patches=patches)
         self.go()
         self.confirm()
@@ -283,11 +297,13 @@ class _Passes:
             await steps.ready.wait()
 
     def go(self) -> None:
+        """Lets the running passes start to read the files."""
         for _, steps in self._running.values():
             steps.go.set()
 
     def confirm(self) -> None:
-        """What was read may become the copy."""
+        """Tells the running passes that the files they read are valid, so that the receivers may keep them as the
+        copy."""
         for _, steps in self._running.values():
             steps.valid.set()
 

@@ -43,7 +43,7 @@ _WITH_CONNECTION = ("/bin/sh", "-c", 'exec rsync "$@" 3<&0 </dev/null', "sh", _C
 
 @dataclass(frozen=True)
 class End:
-    """A running rsync."""
+    """A running rsync process, either the sender or the receiver, and the byte stream to it."""
 
     _reader: asyncio.StreamReader
     _writer: asyncio.StreamWriter
@@ -98,9 +98,10 @@ class End:
 def sender(
     source: Path, *, partial: bool = False, left_out: Collection[bytes] = ()
 ) -> contextlib.AbstractAsyncContextManager[End]:
-    """Sends the content of a directory to a `receiver`. If both are `partial`, that one keeps its other files.
+    """Starts the rsync that sends the content of `source` to a `receiver`.
 
-    It always keeps the paths that are `left_out`."""
+    If both are `partial`, the receiver does not delete the files that `source` lacks. It never changes the paths in
+    `left_out`."""
     excluded = (f"--exclude=/{_pattern(os.fsdecode(path))}" for path in left_out)
     return _started(*_WITH_CONNECTION, *_SENDER, _deleting(partial), *excluded, f"{source}/", "other:.")
 
@@ -122,7 +123,8 @@ async def has_huge_file(directory: Path) -> bool:
 
 
 def receiver(target: Path, *, huge: bool = False, partial: bool = False) -> contextlib.AbstractAsyncContextManager[End]:
-    """Makes the directory `target` equal to the sender's. It replaces files and never writes into them."""
+    """Starts the rsync that makes the directory `target` equal to the sender's. It replaces files and never writes into
+    them."""
     blocks = () if huge else (f"--block-size={_PAGE_BYTES}",)
     return _started("rsync", *_RECEIVER, _deleting(partial), *blocks, ".", ".", directory=target, writes_to_socket=True)
 

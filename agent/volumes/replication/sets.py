@@ -1,9 +1,11 @@
-"""Copies the volumes of a set (`Volume.copy_set`) at one moment.
+"""Copies the volumes of a copy set (`Volume.copy_set`) at one moment, so that they can fail over together.
 
-Each volume has a round of its own (`rounds`), but the rounds wait for each other and share one freeze. The receivers keep their
-previous copies meanwhile. Afterwards each receiver completes all its new copies in one step, or none if one has failed.
+Each volume has its own round of replication (`rounds`), but the rounds wait for each other and share one freeze. The
+receivers keep their previous copies meanwhile. Afterwards each receiver switches to all its new copies in one step, or
+to none if one has failed.
 
-A volume with a `before` command is not frozen. Its round ends before the freeze, so that its rows name no later files.
+A volume with a `before` command is not frozen. Its round ends before the freeze. So a database in it refers to no files
+that are newer than the copies of the other volumes.
 """
 
 import asyncio
@@ -37,9 +39,10 @@ class VolumeInSet:
 
 @dataclass(eq=False)
 class SetRound:
-    """One round of the `members`, which are keyed by volume name. Their passes carry `id`, which is empty for a single volume.
+    """One round of replication for the volumes of a copy set. `members` is keyed by volume name.
 
-    `freeze` freezes the containers of these volumes. `max_wait`: the seconds for which a member waits for the others."""
+    Each transfer carries `id`, which is empty if there is only one volume. `freeze` freezes the containers of the given
+    volumes. A member waits at most `max_wait` seconds for the others."""
 
     id: str
     members: Mapping[str, VolumeInSet]

@@ -19,12 +19,14 @@ type _Key = tuple[str, int]  # a volume's name, and when it was last used
 
 
 class ReplacedSizes:
+    """Caches the sizes of the volumes that were replaced or set aside, but are still on this node's disk."""
+
     def __init__(self, store: VolumeStore) -> None:
         self._store = store
         self._sizes: dict[_Key, int] = {}
 
     def fill_in(self, used: Sequence[UsedVolume], contents: Sequence[Contents]) -> list[_Key]:
-        """Writes the known sizes to `used`. Returns what is left to `measure`."""
+        """Writes the known sizes into `used`. Returns the keys of the volumes that `measure` must still count."""
         left = {each.name for each in contents if is_left_behind(each)}
         replaced = {
             (each.name, each.used_at.ToNanoseconds()): each

@@ -18,9 +18,10 @@ CONTENT = "content"  # the name of a snapshot's directory, also in backups
 
 @asynccontextmanager
 async def snapshot(store: VolumeStore, name: str, freezer: Freezer, clock: Clock) -> AsyncIterator[Path]:
-    """A directory with the files as after a power cut. It is removed at the end of the context.
+    """Yields a directory with a crash-consistent copy of the volume. The directory is removed at the end of the
+    context.
 
-    Copies most files while containers run, and freezes them only for the rest. Raises SwarmError."""
+    It copies most files while the containers run, and freezes them only for the rest. Raises SwarmError."""
     async with snapshots(store, [name], freezer.frozen, clock) as paths:
         yield paths[name]
 
@@ -42,9 +43,9 @@ async def snapshots(
 
 
 async def next_label(store: VolumeStore, name: str, freezer: Freezer) -> About:
-    """The metadata for a copy or backup that begins now. Containers that died with the host do not count as writers.
+    """Returns the metadata, with the version, for a copy or backup that begins now. Raises OSError, SwarmError.
 
-    Raises OSError, SwarmError."""
+    The version advances if a container may write to the volume. Containers that died with the host are ignored."""
     in_use = False
     for user in await asyncio.to_thread(store.users, name):
         state = await freezer.runtime.state(user)

@@ -46,7 +46,8 @@ class ReplicationState:
     settled: Timestamp = field(default_factory=Timestamp)
 
     def due(self, volume: types.Volume) -> float:
-        """When the next round begins."""
+        """The monotonic time at which the volume's next round of replication is due. NEVER if it needs none, -NEVER if
+        it is due now."""
         targets = frozenset(copied_to(volume))
         is_settled = volume.home.HasField("leaving_since") and volume.home.leaving_since == self.settled
         if not targets or is_settled or volume.home.conflict:
@@ -60,7 +61,9 @@ class ReplicationState:
         return self.began + max([seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL, *self.cycles[-1:]])
 
     def rests_until(self, volume: types.Volume) -> float:
-        """The earliest time of the volume's next round, even if another volume of its set is due."""
+        """The monotonic time at which the backoff after a failed round ends. -NEVER if there is no backoff.
+
+        No round begins earlier, even if another volume of the same copy set is due."""
         if self.began < self.stopped_at or not (self.too_early or self.problem):
             return -NEVER
         if self.too_early:
@@ -73,5 +76,7 @@ class ReplicationState:
         self.cycles = [*self.cycles, cycle][-JUDGED_ROUNDS:]
 
     def shortest_interval(self) -> float:
-        """The seconds that must pass between rounds. 0 unless all recent rounds were expensive."""
+        """The shortest interval between rounds, in seconds, that the volume has recently achieved.
+
+        It is 0 unless each of the last JUDGED_ROUNDS rounds took longer than EXPENSIVE_ROUND."""
         return min(self.cycles) if len(self.cycles) == JUDGED_ROUNDS else 0.0

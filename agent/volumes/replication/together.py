@@ -19,7 +19,10 @@ MAX_WAIT = 5.0  # seconds for which containers stay frozen because of other node
 async def together[T](
     capture: Callable[[Frozen], AsyncGenerator[T]], frozen: Frozen, signals: AsyncIterator[object], waits: T
 ) -> AsyncGenerator[T]:
-    """Yields the responses of `capture`, and twice `waits`. The leader answers each `waits` with a signal."""
+    """Runs `capture` so that its freeze overlaps with those of other nodes, and yields its responses.
+
+    It also yields the message `waits` twice: when this node is ready to freeze, and when it has frozen. The leader
+    answers each with an item in `signals`."""
     responses: asyncio.Queue[T | None] = asyncio.Queue()
 
     async def signal(timeout: float | None) -> None:

@@ -1,7 +1,9 @@
-"""One pass of a copy: connects the rsync of this node with the one of another node, through a gRPC call between the agents.
+"""Runs one rsync pass: connects the rsync of this node with that of another node, through a gRPC call between the
+agents.
 
-The call's connection is patient, so a pass continues after a gap of the network. Nothing else waits that long for a dead node:
-the sender gives up a quiet pass if `CopyTarget.why_not_wait` says so, and the receiver if it needs the copy (`CopyStore.hold`).
+The call's connection has long timeouts (`patient`), so a pass continues after a short network outage. A dead node must
+not block other work for that long. So the sender aborts a stalled pass if `CopyTarget.why_not_wait` gives a reason. The
+receiver aborts it if something else needs the copy (`CopyStore.hold`).
 """
 
 import asyncio
@@ -65,7 +67,9 @@ class CopyTarget:
 
 @dataclass
 class Steps:
-    """Synchronizes a pass with the containers that write the files. `ready` and `read` are also set if it fails."""
+    """The inputs and results of one rsync pass, and the events that synchronize it with the freeze of the containers.
+
+    The events `ready` and `read` are also set if the pass fails."""
 
     listing: IO[bytes]  # the versions of the files; the caller writes them before `go`
     partial: bool = False  # the source has only what changed since the pass with the same `moment`
@@ -111,7 +115,7 @@ async def send(
 
 
 class _Watched:
-    """A call that counts its messages."""
+    """A gRPC stream that counts its messages, so that a stall can be detected."""
 
     def __init__(self, call: Any) -> None:
         self.done_writing = call.done_writing
@@ -143,7 +147,9 @@ class _Watched:
 
 @contextlib.asynccontextmanager
 async def _watched(call: Any, target: CopyTarget) -> AsyncIterator[_Watched]:
-    """Cancels the call at the end. Raises Unavailable if it is quiet, and there is a reason not to wait."""
+    """Watches a gRPC call for stalls, and cancels it when the block ends.
+
+    Raises Unavailable if no message passes for a while, and `target.why_not_wait` gives a reason to abort."""
     watched, reason = _Watched(call), ""
 
     async def watch() -> None:
@@ -169,7 +175,7 @@ async def _watched(call: Any, target: CopyTarget) -> AsyncIterator[_Watched]:
 
 
 async def _begin(call: _Watched, start: CopyTransfer.Start, peer: str) -> CopyTransfer:
-    """Returns the peer's first response."""
+    """Sends the message that starts a pass, and returns the peer's first response."""
     try:
         async with asyncio.timeout(START_TIMEOUT):
             await call.write(CopyTransfer(start=start))
@@ -182,7 +188,9 @@ async def _begin(call: _Watched, start: CopyTransfer.Start, peer: str) -> CopyTr
 
 
 def _peers_error(error: grpc.aio.AioRpcError, peer: str) -> SwarmError:
-    """Names the peer in an error about its programs or files. Users read it in the status of this node."""
+    """Converts the peer's gRPC error, and adds the peer's name if the error concerns its programs or files.
+
+    Users read the error in the status of this node, and must see which node it is about."""
     found = from_rpc(error, peer)
     if sent_kind(error) and isinstance(found, (FailedPrecondition, InternalError, InvalidArgument)):
         return type(found)(f"{peer}: {found}")
@@ -227,14 +235,18 @@ async def _raise_peers_error(call: _Watched, responses: asyncio.Task[None]) -> N
 
 
 def _accepted(start: CopyTransfer.Start) -> tuple[int, ...]:
-    """rsync's exit codes that do not fail a pass over changing files. A complete copy has every file that still exists."""
+    """The exit codes of rsync that are harmless while files change.
+
+    Files may always vanish. Other files may fail only before the last pass, because a complete copy has every file that
+    still exists."""
     return (rsync.FILES_VANISHED,) if start.HasField("contents_at") else (rsync.FILES_VANISHED, rsync.FILES_FAILED)
 
 
 async def _forward(
     end: rsync.End, call: _Watched, steps: Steps, pace: Callable[[int], Awaitable[None]] | None
 ) -> int | None:
-    """Sends the list, the patches and then rsync's bytes. Returns their number, or None if the call is closed."""
+    """Sends the file list, the patches and then rsync's output. Returns the bytes sent, or None if the call is
+    closed."""
     size = 0
     with contextlib.suppress(*_CALL_CLOSED):
         for chunk in file_lists.packed(steps.listing):
@@ -288,8 +300,9 @@ async def _forward_responses(call: _Watched, end: rsync.End, peer: str) -> None:
 async def receive(
     copies: CopyStore, start: CopyTransfer.Start, requests: AsyncIterator[CopyTransfer]
 ) -> AsyncGenerator[CopyTransfer]:
-    """The other side of `send`. Yields the responses. If the last pass succeeds, this node's copy is replaced. Raises
-    SwarmError."""
+    """Receives one rsync pass from another node's `send`, and yields the responses. Raises SwarmError.
+
+    If it is the last pass of a round and succeeds, the new copy replaces this node's previous one."""
     async with copies.hold(start.volume, interrupt_after=0, is_pass=True):
         try:
             target = await copies.begin(start)
@@ -358,7 +371,7 @@ async def _skip(requests: AsyncIterator[CopyTransfer]) -> None:
 
 
 class _Listing:
-    """The sender's list of files."""
+    """Reads the sender's file list, and then its patches, from the stream of requests."""
 
     def __init__(self, requests: AsyncIterator[CopyTransfer]) -> None:
         self.partial = False  # known after the last chunk
@@ -381,7 +394,8 @@ class _Listing:
 
 
 class _Feed:
-    """Passes the sender's bytes on to rsync, and kills it before it uses the reserve of the disk."""
+    """Passes the sender's bytes on to the receiving rsync. It kills rsync before that uses the space that is reserved
+    on the disk."""
 
     def __init__(self, end: rsync.End, free_space: Callable[[], Awaitable[float]]) -> None:
         self.problem: SwarmError | None = None  # why rsync was killed

@@ -53,7 +53,10 @@ def _allocate(
     pool_of: Callable[[str], AddressPool | None],
     owners: dict[str, str],
 ) -> ContainerAttachment | None:
-    """Adds the container to `owners`. Endpoints are known by its id, so a second node would replace those of the first."""
+    """Answers a standalone container's request with an address or an error. None while the node waits for its key.
+
+    Adds the container to `owners`. Endpoints are known by the container's id, so a second node with the same id would
+    replace those of the first."""
     result = ContainerAttachment(request=request)
     network = snapshot.networks.get(request.network) or snapshot.networks.by_name(request.network)
     pool = pool_of(network.id) if network is not None else None

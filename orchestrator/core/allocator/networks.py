@@ -37,7 +37,7 @@ def needs_allocation(snapshot: Snapshot, network: Network) -> bool:
 
 
 class NetworkPool:
-    """Gives out the free VNIs and subnets during one step. `networks` are those that hold some already."""
+    """Allocates free VNIs and subnets during one step. `networks` are the networks that may have one already."""
 
     def __init__(self, snapshot: Snapshot, networks: Collection[Network], rotation: Rotation) -> None:
         self._snapshot, self._rotation = snapshot, rotation

@@ -22,10 +22,10 @@ def publish(
     rotation: Rotation,
     host_mode: Callable[[], Mapping[PortKey, set[str]]],
 ) -> list[PortConfig] | None:
-    """The ports of the spec, all with a number. None if no number is free.
+    """The ports of the service's spec, each with a published port number. None if no number is free.
 
-    `reserved` contains the ports that this step gave to other services. This function adds the new ones. `host_mode` returns
-    `host_mode_ports`, and is called only if a number must be chosen."""
+    `reserved` contains the ports that this step gave to other services. This function adds the new ones. `host_mode`
+    returns `host_mode_ports`, and is called only if a number must be chosen."""
     mine = set(port_keys(port for port in service.spec.ports if port.published_port))
     kept = _chosen_before(service, mine)
     published: list[PortConfig] = []

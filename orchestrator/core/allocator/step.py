@@ -134,7 +134,7 @@ def _networks(snapshot: Snapshot, rotation: Rotation, faults: Faults) -> list[Ch
 
 
 class _Needs(NamedTuple):
-    """What all new tasks of a revision get."""
+    """The networks and fields that the allocator gives to every new task of one revision."""
 
     networks: Sequence[tuple[str, Sequence[str]]]  # the id of each, with the aliases there
     common: Task  # the fields that are the same in each task

@@ -45,19 +45,19 @@ class Agenda:
                 del self._outdated[position]
 
     def first_awake(self) -> int:
-        """The lowest slot number that is not idle. The search for free numbers begins there."""
+        """The lowest slot number that is not idle. The search for a free slot number begins there."""
         while self._first_awake in self.idle:
             self._first_awake += 1
         return self._first_awake
 
     def size(self, snapshot: Snapshot, service_id: str) -> int:
-        """About how many slots the next round looks at."""
+        """Estimates how many slots the next round will reconcile."""
         if self._any_wanted != snapshot.tasks.any_wanted(service_id):
             return snapshot.tasks.count_of_service(service_id)
         return len(self._open)
 
     def take(self, snapshot: Snapshot, service_id: str) -> set[SlotKey] | None:
-        """Begins a round. Returns the slots to look at, or None for all."""
+        """Begins a round of the control loop. Returns the keys of the slots to reconcile, or None for all slots."""
         before, self._any_wanted = self._any_wanted, snapshot.tasks.any_wanted(service_id)
         if before != self._any_wanted:  # the reaper keeps other tasks of a service that wants none
             self.idle, self._open, self._outdated, self._first_awake = set(), set(), [], 1
@@ -69,11 +69,13 @@ class Agenda:
         return keys
 
     def reopen(self, slots: Iterable[Slot]) -> None:
-        """Finishes a round that has left these slots to the next one."""
+        """Finishes a round that did not reconcile these slots, so that the next round does."""
         self._open.update(slot.key for slot in slots)
 
     def put_back(self, view: ServiceView, slots: Iterable[Slot], limiter: HandoverLimiter) -> None:
-        """Finishes a round that reconciled `slots`. The service keeps those in `limiter.slots`."""
+        """Finishes a round that reconciled `slots`: marks those that need no more work as idle, and reopens the others.
+
+        Only the slots that the service keeps (`limiter.slots`) can become idle."""
         for slot in limiter.slots:
             if not is_quiet(view, slot) or slot.leaving or limiter.waits_for(slot) or is_watched(view, slot):
                 continue

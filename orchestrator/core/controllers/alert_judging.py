@@ -1,13 +1,18 @@
-"""Judges updates and canaries by the alerts of their stack that have `fails_release`. Pure. `manager.alert_judge` asks.
+"""Passes or fails updates and canaries by their stack's alerts that have `fails_release` (the *release conditions*).
 
-1. An alert does not judge if it fired when the change began, or if its expression held then. So it never undoes a repair.
-   But it judges a retry of the version that set it off, if that version has never served.
-2. The change fails if another one holds for its duration. That counts from the second scrape of the first new task, because
-   the figures have gaps before. It does not count while the stack recovers from a lost host or a restart (`recovery`).
-3. The change passes when all new tasks have been scraped twice, the longest duration has passed since, and no expression holds.
+Pure. `manager.alert_judge` queries Prometheus and calls this module.
 
-Missing figures fail nothing. The change then passes, and `AlertWatch.unjudged` says why. Prometheus keeps the history, so a
-new leader reaches the same verdict.
+1. An alert is ignored if it was firing when the change began, or if its expression was true then. So it never rolls
+   back a repair. But the alert does apply to a retry of the version that set it off, if that version has never been
+   deployed successfully.
+2. The change fails if the expression of any other alert is true for that alert's duration. This time starts at the
+   second scrape of the first new task, because the metrics have gaps before. It does not run while the stack recovers
+   from a lost host or a restart (`recovery`).
+3. The change passes when all new tasks have been scraped twice, the longest duration has passed since, and no
+   expression is true.
+
+Missing metrics never fail a change. The change then passes, and `AlertWatch.unjudged` says why. Prometheus keeps the
+history, so a new leader reaches the same verdict.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -37,7 +42,7 @@ MAX_SAMPLED = 20  # new tasks whose scrapes are awaited
 
 
 class Evidence(NamedTuple):
-    """What Prometheus knows of one condition."""
+    """The history that Prometheus has of one alert that can fail a release."""
 
     condition: Condition
     before: History  # up to the start of the change
@@ -50,7 +55,7 @@ def began_at(service: Service) -> float:
 
 
 def sampled_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
-    """The first new task that runs, and the newest ones."""
+    """The new tasks whose scrapes the verdict waits for: the oldest and the newest ones, at most MAX_SAMPLED in all."""
     revision_id = service.canary.revision_id or service.revision_id
     new = (task for task in scraped_tasks(snapshot, service) if task.revision_id == revision_id)
     tasks = sorted(new, key=lambda task: task.meta.created_index)
@@ -60,9 +65,10 @@ def sampled_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
 def judge_by_alerts(
     snapshot: Snapshot, service: Service, evidence: Sequence[Evidence], scraped: Mapping[str, float], now: float
 ) -> Service | None:
-    """A copy of the service with a verdict. None while the watch goes on.
+    """Passes or fails the service's update or canary by its stack's alerts.
 
-    `scraped` says when Prometheus had scraped a task twice, by its id. `now` is the wall-clock time."""
+    Returns a copy of the service with the verdict, or None if it is too early for one. `scraped` maps a task's id to
+    the time of its second scrape by Prometheus. `now` is the wall-clock time."""
     replaced_at = seconds_of(watch_of(service).replaced_at) or inf
     times = _scrape_times(snapshot, service, scraped)
     recovered = recovered_at(snapshot, services_beside(snapshot, service), began_at(service))
@@ -106,7 +112,7 @@ def _scrape_times(snapshot: Snapshot, service: Service, scraped: Mapping[str, fl
 
 
 def _earlier_attempts(snapshot: Snapshot, service: Service) -> list[Task]:
-    """The tasks of earlier attempts to deploy the same version, if it has never served."""
+    """The tasks of earlier attempts to deploy the same task spec, except revisions that were deployed successfully."""
     wanted = snapshot.revisions[service.canary.revision_id or service.revision_id].spec.task
     revisions = (
         each
@@ -121,7 +127,9 @@ def _ran_before(task: Task, service: Service) -> bool:
 
 
 def _why_excused(evidence: Evidence, attempts: Sequence[Task]) -> str:
-    """Why the condition does not judge. Empty if it does. `attempts` are the tasks of earlier attempts with this version."""
+    """Why this alert cannot fail the change, for example because it was already firing. Empty if it can.
+
+    `attempts` are the tasks of earlier attempts to deploy this version."""
     if not evidence.before:
         return evidence.problem or "has no figures from before"
     since = firing_since(evidence.before, evidence.condition.duration)
@@ -133,7 +141,7 @@ def _why_excused(evidence: Evidence, attempts: Sequence[Task]) -> str:
 
 
 def _is_over(judging: Sequence[Evidence], since: float) -> bool:
-    """Whether each condition has had its duration to fire, and is not about to."""
+    """Whether each alert has been observed for its whole duration after `since`, and its expression is false now."""
     return all(
         max(each.lately, default=0.0) > since + each.condition.duration and not holds_now(each.lately)
         for each in judging

@@ -35,7 +35,7 @@ from orchestrator.core.store.task_table import SlotKey
 
 
 def canary_state[StateT: ServiceState](state: StateT) -> StateT | None:
-    """The service's canary as a service of its own, or None if there is none."""
+    """The service's canary, presented as a separate service whose update never ends. None if there is no canary."""
     canary = state.service.canary
     revision = state.snapshot.revisions.get(canary.revision_id)
     if revision is None:
@@ -54,7 +54,8 @@ def canary_state[StateT: ServiceState](state: StateT) -> StateT | None:
 def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection[SlotKey]) -> Decision:
     """Creates, replaces and stops the tasks of a service's canary.
 
-    `slots` are all that the round looks at. The round creates new replicas in those with the keys `opened`."""
+    `slots` are all slots that this round reconciles. `opened` has the keys of the slots in which the same round creates
+    regular replicas, so the canary cannot use them."""
     current = [slot for slot in slots if slot.is_canary]
     view = canary_state(own)
     if view is None:
@@ -81,14 +82,14 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
 
 
 def _await_conditions(view: ServiceView) -> Decision:
-    """Advances the watch of a canary whose tasks all serve."""
+    """Begins or continues the wait for the verdict of the stack's alerts, once all tasks of the canary serve."""
     changed = copy_of(view.service)
     deadline = await_verdict(view.snapshot, changed, view.now)
     return Decision(() if changed == view.service else (Update(changed),), deadline)
 
 
 def _lingers(view: ServiceView, slot: Slot) -> bool:
-    """Whether the slot of a promoted canary still helps while the replicas are updated."""
+    """Whether a task of a promoted canary keeps serving while the regular replicas are updated."""
     task = slot.newest
     is_useful = is_serving(task) and not task.verdict.failure and view.node_condition(task) is NodeCondition.OK
     is_promoted = view.service.update_status.state == UPDATE_STATE_UPDATING and not view.is_dirty(task)
@@ -96,7 +97,7 @@ def _lingers(view: ServiceView, slot: Slot) -> bool:
 
 
 def _failed(view: ServiceView, what: str) -> Service:
-    """The service after the failure action: its canary is paused or has ended."""
+    """A copy of the service after its canary has failed. The failure action pauses the canary, or rolls it back."""
     service = copy_of(view.service)
     if failure_action(view.snapshot, service.spec) != FAILURE_ACTION_ROLLBACK:
         service.canary.failure = what

@@ -7,7 +7,7 @@ can create a service's first tasks, give them addresses and assign them to nodes
 The core remembers which slots (`agenda`) and nodes (`NodeCache`) changed, and when to look at each service again. So it
 must be notified of every change (`touch`) before it decides on a snapshot that contains it.
 
-An exception sets aside only the service, node or step that raised it (`Faults`).
+If a service, node or step raises an exception, the round skips only that one, and a later round retries it (`Faults`).
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -81,7 +81,9 @@ type _Parts = dict[Guard, Sequence[Change]]  # changes, by the guard under which
 
 @dataclass
 class ControlCore:
-    """The leader's memory between rounds. A new leader starts with a new core and calls `touch_all`."""
+    """Decides the rounds of the control loop, and remembers between rounds what has changed.
+
+    A new leader starts with a new core and calls `touch_all`."""
 
     new_id: Callable[[], str]
     rotation: allocator.Rotation = field(default_factory=allocator.Rotation)
@@ -193,7 +195,8 @@ class ControlCore:
             self.node_cache.touch(task.node_id)
 
     def _touch_contents(self, snapshot: Snapshot, change: ObjectChange) -> None:
-        """Touches the volumes of a changed node, and the services whose contents may now conflict."""
+        """Makes the next round look at the volumes of a changed node, and at the services whose data may now
+        conflict."""
         old, new = _volume_reports(change.old), _volume_reports(change.new)
         self._discards |= old != new
         if _matters(change):
@@ -206,7 +209,9 @@ class ControlCore:
                 self._touch_services(_users(snapshot, name))
 
     def _touch_nodes(self, snapshot: Snapshot, node_ids: set[str]) -> None:
-        """Touches nodes and the services that they affect. Takes all nodes at once, because a thousand may fail together."""
+        """Makes the next round look at these nodes and at the services that they affect.
+
+        Takes all nodes at once, because a thousand may fail together."""
         self._nodes |= node_ids
         self.task_leases.touch(node_ids)
         self.task_leases.touch_writers()
@@ -223,7 +228,7 @@ class ControlCore:
             self._agendas[service_id].wake(key)
 
     def _touch_services(self, service_ids: Iterable[str]) -> None:
-        """Touches all slots of these services."""
+        """Makes the next round look at all slots of these services."""
         for service_id in service_ids:
             self._services.add(service_id)
             self._agendas.pop(service_id, None)
@@ -294,7 +299,9 @@ class ControlCore:
         return Decision(tuple(merged), self.wake_at())
 
     def _retry_faults(self, now: float) -> None:
-        """Makes the next round try again what was set aside. A whole step that fails stays due by itself."""
+        """Makes the next round retry the services, nodes and volumes that raised an exception.
+
+        A whole step that failed needs nothing here, because it is still due."""
         self.faults.end_round()
         self._retry_at = now + RETRY_DELAY if self.faults.found else None
         for fault in self.faults.found:
@@ -362,7 +369,9 @@ class ControlCore:
     def _allocate(
         self, snapshot: Snapshot, services: set[str], now: float
     ) -> tuple[Snapshot, Sequence[Change], list[Task]]:
-        """Returns the next state, the changes, and the tasks that are PENDING now. That state still has them as NEW."""
+        """Runs the allocator. Returns the resulting snapshot, the changes, and the tasks that have become PENDING.
+
+        The returned snapshot still has these tasks as NEW."""
         self._attachments = False
         changes = allocator.step(snapshot, services, now, self.rotation, self.faults).changes
         # The scheduler takes the tasks as they are. Indexing them once more would cost a fifth of the round.
@@ -377,13 +386,14 @@ class ControlCore:
         return snapshot, changes, [each.object for each in updates if isinstance(each.object, Task)]
 
     def _with_related(self, snapshot: Snapshot, services: set[str]) -> set[str]:
-        """Adds the services of their pods and quorums."""
+        """These service ids, plus those of all services in the same pod or quorum."""
         services = self._with_pods(snapshot, services)
         peers = {peer for id_ in services for peer in _in_quorum_with(snapshot, snapshot.services.get(id_))}
         return services if peers <= services else self._with_pods(snapshot, services | peers)
 
     def _with_pods(self, snapshot: Snapshot, services: set[str]) -> set[str]:
-        """Adds the other services of their pods, and those that have joined or left a pod."""
+        """These service ids, plus those of all services in the same pod, and of services that have joined or left a
+        pod."""
         before, self._pods = self._pods, pods_of(snapshot)
         if before is not self._pods:
             self._touch_services(changed := before.keys() ^ self._pods.keys())
@@ -479,7 +489,7 @@ class ControlCore:
 
 
 def _in_quorum_with(snapshot: Snapshot, service: object) -> list[str]:
-    """The ids of the services of its quorum."""
+    """The ids of all services in this service's quorum, its own included. Empty if it belongs to no quorum."""
     quorum = quorum_of(service.spec) if isinstance(service, Service) else None
     return [each.id for each in snapshot.services.in_quorum(quorum)] if quorum else []
 
@@ -487,8 +497,8 @@ def _in_quorum_with(snapshot: Snapshot, service: object) -> list[str]:
 def _has_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:
     """Whether a task that is alone in its slot has started to serve, while its service has no update.
 
-    Its slot was idle before or is still open, and its node's tally is the same. In a large deployment this is every
-    second change."""
+    Such a change need not wake the slot, and does not alter what the scheduler has counted for the node. In a large
+    deployment, every second change is of this kind."""
     old, new = change.old, change.new
     if not isinstance(old, Task) or not isinstance(new, Task):
         return False
@@ -504,7 +514,9 @@ def _has_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:
 
 
 def _applied(snapshot: Snapshot, parts: _Parts) -> tuple[Snapshot, list[Change]]:
-    """The state after the changes, and the changes. A part that the store would refuse is a fault, and is left out."""
+    """Applies the changes to the snapshot, and returns the new snapshot and the applied changes.
+
+    A part that the store would refuse is recorded as a fault, and left out."""
     changes = [change for part in parts.values() for change in part]
     with suppress(Exception):  # the slow way finds its cause
         return snapshot.with_changes(changes) if changes else snapshot, changes
@@ -549,7 +561,9 @@ def _attachments(obj: object) -> Sequence[AttachmentRequest]:
 
 
 def _volume_reports(obj: object) -> set[tuple[str, bytes, bool]]:
-    """All of a node's reports about volumes, each with the name of its volume, and with whether the node was given it."""
+    """A node's reports about its volumes.
+
+    Each entry has the volume's name, the serialized report, and whether `Node.given` lists the volume."""
     if not isinstance(obj, Node):
         return set()
     description, given = obj.description, set(obj.given.names)
@@ -558,7 +572,7 @@ def _volume_reports(obj: object) -> set[tuple[str, bytes, bool]]:
 
 
 def _users(snapshot: Snapshot, volume: str) -> Iterable[str]:
-    """The services that may mount the volume of this name."""
+    """The ids of the services that may mount the volume of this name."""
     return [service.id for service in possible_users(snapshot, volume)]
 
 

@@ -65,18 +65,20 @@ def unmet_dependency(snapshot: Snapshot, service: Service, now: float) -> Servic
 
 
 def awaited_service(snapshot: Snapshot, service: Service, now: float) -> Service | None:
-    """The service that must change before this one can stop waiting. None if it waits for none."""
+    """The dependency that this service is waiting for. None if it waits for none."""
     dependency = unmet_dependency(snapshot, service, now) if service.waiting and not service.removing else None
     return snapshot.services.by_name(dependency.service) if dependency else None
 
 
 def follows_workloads(service: Service) -> bool:
-    """Whether it is a hook of Helm that runs after them. Its wait can end without an event."""
+    """Whether the service is a Helm `post-` hook, which runs after the chart's other services.
+
+    Its wait can end by a timeout, without any event."""
     return any(phase.startswith("post-") for phase in phases_of(service.spec))
 
 
 def _lets_hook_run(snapshot: Snapshot, workload: Service, now: float) -> bool:
-    """Whether a hook may stop waiting for the workload, because that is healthy or makes no progress.
+    """Whether a Helm hook may stop waiting for `workload`, because that service is healthy or makes no progress.
 
     The workload may need the hook to become ready, and Helm would not wait."""
     if workload.waiting or is_paused(workload) or is_automatic_rollback(workload):

@@ -1,14 +1,15 @@
 """The rule for stopping a serving task on purpose, in an update, a drain, a rebalancing move or a reboot.
 
-Each slot that does not serve counts against the update's parallelism, whatever the reason. So nothing completes an outage
-that a lost host has begun. A task that does not serve may always stop, so that a fix still goes out.
-Only a slot that the update itself has added does not count while it fits no node.
+A serving task may stop only while fewer slots are out of service than the update's parallelism, whatever took them out.
+So planned work never turns the loss of one host into a full outage. A task that does not serve may always stop, so that
+a fix still goes out. One slot is exempt from the count: a slot that the update itself has added, while it fits no node.
 
-A rollback needs only that another slot keeps serving. No change waits for vacant slots, so it ends while a host is down.
+A rollback needs only that another slot keeps serving. No change waits for *vacant* slots, which do not serve and fit no
+node (`is_vacant`). So a change can finish while a host is down.
 
-The slots of one drained node do not hold each other, or a node with two replicas could never be emptied. But slots with
-volumes of their own leave it in turn. A host that shuts down waits only briefly, and only for tasks that are starting.
-So `node reboot` asks before it begins.
+The slots of one drained node do not block each other, or a node with two replicas could never be emptied. But slots
+with volumes of their own leave it one after another. A host that shuts down waits only briefly, and only for tasks that
+are starting. So `node reboot` asks before it begins.
 
 For the members of a quorum, the rule of `majority` applies instead, whatever the update's settings.
 """
@@ -58,7 +59,9 @@ def serves(state: ServiceState, task: Task) -> bool:
 
 
 def is_vacant(state: ServiceState, slot: Slot, *, in_rollback: bool) -> bool:
-    """Whether a change ends without this slot, which does not serve and fits no node. In an update, its host must be lost."""
+    """Whether a change may finish without this slot, because the slot does not serve and its new task fits no node.
+
+    Outside a rollback, the node on which the slot ran last must also be down or removed."""
     if (
         not is_unplaceable(slot.newest)
         or state.is_dirty(slot.newest)
@@ -92,16 +95,18 @@ class Gap(NamedTuple):
 
 
 class BlockingSlot(NamedTuple):
-    """A slot that keeps a task from stopping."""
+    """Another slot for whose sake a serving task must not stop yet."""
 
     name: str
-    is_lasting: bool  # it will not end that by itself
+    is_lasting: bool  # the block will not end without a user's help
     is_serving: bool = False
 
 
 @dataclass
 class Disruptions:
-    """Decides which serving tasks of one service may stop in one round. `keys` and `idle` are those of `ServiceView`."""
+    """Decides which serving tasks of one service may stop in one round of the control loop.
+
+    `keys` are the slots that the round reconciles (None means all), and `idle` are the service's other slots."""
 
     state: ServiceState
     keys: Collection[SlotKey] | None = None
@@ -111,7 +116,7 @@ class Disruptions:
     _member_health: list[MemberHealth] | None = field(default=None, init=False)
 
     def take(self, task: Task) -> bool:
-        """Whether the task may stop now. If so, its slot counts from now on."""
+        """Returns whether the task may stop now. If so, later calls treat its slot as out of service."""
         if self.holding(task):
             return False
         if self._has_peers and serves(self.state, task):
@@ -131,7 +136,7 @@ class Disruptions:
         return found or self._holding_peers(task)
 
     def next_at(self) -> float | None:
-        """When a member or a peer stops holding the others, even if nothing changes."""
+        """The wall-clock time at which a recently changed slot stops blocking the others, even without an event."""
         member_health = self.member_health() if self._has_peers else ()
         return earliest(each.settles_at for each in member_health if each.settles_at > self.state.now)
 
@@ -146,7 +151,10 @@ class Disruptions:
 
     @cached_property
     def _has_peers(self) -> bool:
-        """Whether slots take turns: as members, or while a node is drained that has slots with volumes of their own."""
+        """Whether the slots must stop one after another.
+
+        That applies to the members of a quorum. While any node is drained, it also applies to slots with volumes of
+        their own, unless the service updates all at once."""
         snapshot, service = self.state.snapshot, self.state.service
         if self._is_member or not peers_of(snapshot, service):
             return self._is_member
@@ -182,7 +190,9 @@ class Disruptions:
         return [BlockingSlot(each.member.name, False, each.is_healthy) for each in others]
 
     def _holding_replicas(self, task: Task) -> list[Task]:
-        """The newest tasks of the slots that the update's parallelism counts."""
+        """The newest task of each slot that is out of service, if these slots use up the update's parallelism.
+
+        Empty if `task` may stop."""
         if not self._protects(task):
             return []
         gaps, shuts_down = self._gaps, self.state.is_shutting_down(task)
@@ -195,7 +205,7 @@ class Disruptions:
         return [] if is_rolled_back and self._has_spare(task) else found
 
     def _has_spare(self, task: Task) -> bool:
-        """Whether a task of another slot keeps serving."""
+        """Whether a task of another slot keeps serving if `task` stops."""
         stopping = {slot_key(each) for each in (task, *(gap.task for gap in self._gaps))}
         others = (each for each in self.state.snapshot.tasks.of_service(task.service_id) if is_wanted(each))
         return any(
@@ -250,7 +260,9 @@ def _last_node(slot: Slot) -> str:
 def holding_on(
     snapshot: Snapshot, task: Task, now: float, *, in_reboot: bool = False, alone: bool = False
 ) -> list[BlockingSlot]:
-    """What keeps a task from leaving its node, `alone` or like the others there. `now` is the wall-clock time."""
+    """The slots that keep a serving task from stopping so that it can leave its node. Empty if it may stop.
+
+    With `alone`, only this task leaves; otherwise all tasks of the node do. `now` is the wall-clock time."""
     service = snapshot.services.get(task.service_id)
     revision = None if service is None else snapshot.revisions.get(service.revision_id)
     if service is None or revision is None or not is_serving(task) or main_of(snapshot, service.id) is not None:
@@ -265,9 +277,9 @@ class Hold(NamedTuple):
 
 
 def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | None:
-    """Why an update, a rollback, a drain or a move waits, unless only for tasks that are starting.
+    """Why an update, rollback, drain or move of the service is blocked until a user acts, and what the user can do.
 
-    `now` is the wall-clock time."""
+    None if nothing is blocked, or if the wait is only for starting tasks. `now` is the wall-clock time."""
     revision, has_quorum = snapshot.revisions.get(service.revision_id), forms_quorum(snapshot, service)
     if revision is None or main_of(snapshot, service.id) is not None:
         return None
@@ -289,7 +301,7 @@ def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | Non
 
 
 def _due_change(state: ServiceState, slot: Slot, *, has_quorum: bool) -> str:
-    """What would stop the slot's task now, in words. Empty if nothing would."""
+    """Names the operation that is waiting to stop the slot's task, for example `the update`. Empty if there is none."""
     old, new = (slot.older or slot.current)[-1], slot.newest  # global tasks and moving volumes have no successor
     if _is_drained(state.snapshot, old):
         return f"the drain of {state.snapshot.nodes.name_of(old.node_id)}"
@@ -302,7 +314,9 @@ def _due_change(state: ServiceState, slot: Slot, *, has_quorum: bool) -> str:
 
 
 def to_repair(state: ServiceState, missing: str) -> str:
-    """The advice if the quorum needs the member `missing`. Without the label, the service's parallelism would hold next."""
+    """The advice for a user if the quorum cannot do without its broken member `missing`.
+
+    The advised command turns the quorum label off. It also raises the parallelism if that would block the work next."""
     service = state.service
     own = [each for each in health_of_members(state) if each.member.service.id == service.id]
     count = 1 + sum(not each.is_healthy for each in own)

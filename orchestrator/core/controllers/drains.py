@@ -39,9 +39,9 @@ class DrainedTask(NamedTuple):
 
 
 def drained_tasks(snapshot: Snapshot, node: Node, now: float) -> list[DrainedTask]:
-    """The tasks that are not marked for shutdown yet, by name. Sidecars, and those whose volumes move, are left out.
+    """The tasks on a drained node that are not marked for shutdown yet, sorted by name.
 
-    `now` is the wall-clock time."""
+    Leaves out sidecars, and tasks whose volumes are moving. `now` is the wall-clock time."""
     services = filter(None, map(snapshot.services.get, {task.service_id for task in snapshot.tasks.on_node(node.id)}))
     found = (each for service in services for each in _of_service(snapshot, service, node, now))
     return sorted(found, key=lambda each: (each.task.service_name, each.task.slot))
@@ -73,7 +73,7 @@ def drain_hold(snapshot: Snapshot, service: Service, now: float, node_ids: Colle
 
 
 def is_being_replaced(snapshot: Snapshot, task: Task) -> bool:
-    """Whether a newer task of its slot is on its way, and has no problem."""
+    """Whether the task's slot has a newer task that is starting or running, and is not stuck."""
     newest = snapshot.tasks.in_slot(task.service_id, slot_key(task))[-1]
     return newest.id != task.id and is_live(newest) and not is_stuck(newest)
 

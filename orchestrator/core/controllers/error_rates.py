@@ -29,7 +29,9 @@ class Rate(NamedTuple):
         return Rate(max(0, self.errors - part.errors), max(0, self.requests - part.requests))
 
     def exceeds(self, old: Rate) -> bool:
-        """Whether it is higher by 5 points, and with twice the errors or half the successes."""
+        """Whether this error rate is at least 5 percentage points above `old`.
+
+        It must also have at least twice the share of errors, or at most half the share of successes."""
         return self.share >= max(old.share + MIN_INCREASE, min(2 * old.share, (1 + old.share) / 2))
 
     def is_clearly_above(self, old: Rate) -> bool:

@@ -1,4 +1,5 @@
-"""What a new task has to show before it replaces another. Pure. `agent.tasks.readiness` acts on it."""
+"""Decides which checks a new task must pass before it replaces another: open ports, and responses on its routes. Pure.
+`agent.tasks.readiness` runs the checks."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -42,13 +43,13 @@ def route_check(route: Route, port: int) -> RouteCheck:
 
 @dataclass
 class Expectations:
-    """Decides what the new tasks of one service must show before they replace others, in one snapshot."""
+    """Decides, for one snapshot, which readiness checks a service's new tasks must pass before they replace others."""
 
     snapshot: Snapshot
     service: Service
 
     def applied_to(self, new: Task) -> Task:
-        """Sets `new.expected`."""
+        """Writes the checks that the task must pass into `new.expected`, and returns the task."""
         if self._is_awaited and (expected := self._of(new)).ByteSize() and not self._lacks_sidecar(new):
             new.expected.CopyFrom(expected)
         if self._awaits_routes:
@@ -58,7 +59,9 @@ class Expectations:
         return new
 
     def _suspect_before(self, new: Task) -> Task | None:
-        """The slot's task on a silent node. It may still work, so it is not given up for a program that is only starting."""
+        """The slot's serving task on a node that has stopped sending heartbeats, if any.
+
+        That task may still work, so the new task must open the same ports before it replaces it."""
         if new.opens_slot or not has_safe_updates(self.snapshot, self.service.spec):
             return None
         tasks, nodes = self.snapshot.tasks.in_slot(new.service_id, slot_key(new)), self.snapshot.nodes
@@ -107,9 +110,10 @@ class Expectations:
 
     @cached_property
     def _ports_of_original(self) -> list[int]:
-        """The open ports of production's task, which a first task in a rehearsal must open too.
+        """In a rehearsal of a release, the ports that the same service has open in the original stack.
 
-        So no migration meets a database that still recovers. Empty outside a rehearsal, and if the service has a check."""
+        The clone's first task must open them too, so that no migration runs against a database that is still
+        recovering. Empty outside a rehearsal, and if the service has a readiness check."""
         name, stack = self.service.spec.name, self.service.spec.labels.get(STACK_LABEL, "")
         clone = stack_named(self.snapshot, stack).copy
         if not clone.rehearsal_id or self._has_check:
@@ -125,7 +129,8 @@ class Expectations:
     def _awaits_routes(self) -> bool:
         """Whether a new task must open the ports of its routes.
 
-        Docker has no routes, so it has no default to keep for its clients."""
+        This also applies to services of Docker's clients: Docker has no routes, so there is no Docker default to
+        preserve."""
         spec = self.service.spec
         asks = self._has_check or spec.task.container.HasField("start_timeout")
         return bool(spec.routes) and (asks or is_safe_swarm(self.snapshot))
@@ -155,7 +160,7 @@ class Expectations:
         return has_loose_sidecar(self.snapshot, self.service)
 
     def _lacks_sidecar(self, new: Task) -> bool:
-        """Whether a sidecar may come late, and with it some of the ports."""
+        """Whether a sidecar may start later than the new task, so that some ports may open late."""
         return self._has_loose_sidecar or len(new.sidecars) < len(sidecars_of(self.snapshot, self.service.id))
 
     @cached_property

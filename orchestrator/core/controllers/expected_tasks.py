@@ -4,7 +4,8 @@ A mode's `desired` says what the controllers work towards, and that shrinks in s
 restarted, a global service loses its last node, or a restore stops the service. The expected number stays. So progress,
 findings, metrics and forecasts compare what runs with this one.
 
-Only these lower it: the user stops, scales or removes the service, or its tasks finish and are meant to.
+The expected number falls only if the user stops, scales or removes the service, or if tasks finish that are meant to
+finish.
 """
 
 from swarm.basics.names import UNFINISHED_DEPLOY
@@ -39,9 +40,10 @@ def _finished(snapshot: Snapshot, service: Service) -> int:
 
 
 def _is_missed(snapshot: Snapshot, service: Service) -> bool:
-    """Whether a global service that fits no node counts as lacking a task.
+    """Whether a global service that fits no node should still have one task.
 
-    One that has never run may be waiting for its first node on purpose."""
+    It should if it is public or has listened on a port, or if its last task that ran did not complete. Any other
+    service that has never run may be waiting for its first node on purpose."""
     tasks = list(snapshot.tasks.of_service(service.id))
     last = max(filter(has_run, tasks), key=lambda task: task.meta.created_index, default=None)
     return is_server(service, tasks) or (last is not None and last.status.state != TASK_STATE_COMPLETE)

@@ -1,4 +1,4 @@
-"""When an alert fires, by the history that Prometheus has of its expression. Pure.
+"""Decides whether an alert fires, from the history that Prometheus has of its expression. Pure.
 
 An expression *holds* while it yields any series. So an alert is one state, whichever tasks its series come from. A history
 has no entry for the times at which Prometheus scraped nothing, and these times count neither for an alert nor against it.
@@ -17,7 +17,8 @@ type History = Mapping[float, bool]  # whether the expression held, by wall-cloc
 def firing_since(history: History, duration: float, known_since: float | None = None) -> float | None:
     """When the expression of a firing alert began to hold. None if the alert does not fire.
 
-    `known_since` is the result of the last look, which may have begun before this history."""
+    `known_since` is the result of the previous call, because the alert may have begun to fire before this history
+    starts."""
     since, began, held, quiet = known_since, 0.0, 0, 0
     for at, holds in sorted(history.items()):
         held, quiet = (held + 1, 0) if holds else (0, quiet + 1)

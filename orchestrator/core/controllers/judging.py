@@ -1,8 +1,9 @@
 """Judges the new tasks of a routed service's update or canary by their 5xx responses. Pure.
 
-New tasks fail if their rate is *clearly higher* than that of the old revisions, and if chance cannot explain the difference.
-Both are measured over the same seconds, so an outage or a client that hits both changes nothing. If no old task is left,
-the old figures are those of the last minutes. `manager.judge` gets the figures and stores the verdicts.
+New tasks fail if their rate is *clearly higher* than that of the old revisions, and if chance cannot explain the
+difference. Both are measured over the same seconds, so an outage or a client that hits both changes nothing. If no old
+task is left, the old rate is that of the last minutes. `manager.judge` fetches the response counts from the proxies and
+stores the verdicts.
 
 A quiet site gets too few requests in the monitor period to rule out chance. If many of them fail, the new tasks are
 *suspects*, and their verdict waits for more requests.
@@ -41,7 +42,7 @@ EXTENSION = VERDICT_TIMEOUT - 2.0  # seconds that suspects are watched longer; t
 
 @dataclass(frozen=True)
 class Windows[T]:
-    """Periods that all end now: their lengths in seconds, or the responses in them."""
+    """One value for each of four time windows that all end now: the window's length in seconds, or its responses."""
 
     recent: T
     during: T  # since the new tasks began to serve
@@ -51,7 +52,7 @@ class Windows[T]:
 
 @dataclass(frozen=True)
 class Trial:
-    """The new tasks of one service that are due for a look."""
+    """The new tasks of one service whose 5xx rate is due to be checked, and the facts that the check needs."""
 
     service_id: str
     revision_id: str
@@ -76,7 +77,9 @@ class Trial:
 
 
 def is_judged(service: Service) -> bool:
-    """Whether the service may get verdicts, and an update or a canary is under way. A rollback is never judged."""
+    """Whether the service has an update or a canary under way whose 5xx rate may be checked.
+
+    The service must have routes or belong to a stack. A rollback is never checked."""
     if not (service.spec.routes or STACK_LABEL in service.spec.labels) or service.removing or service.stopped:
         return False
     return not service.canary.failure if service.HasField("canary") else _is_updating(service)
@@ -87,9 +90,9 @@ def _is_updating(service: Service) -> bool:
 
 
 def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
-    """The trial of the service's new tasks, or None if no task is due.
+    """The service's new tasks whose 5xx rate is due to be checked, or None if no task is due.
 
-    The tasks of an update are judged in their monitor period, those of a canary until it ends."""
+    The tasks of an update are checked during their monitor period, and those of a canary until the canary ends."""
     own = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
     state = canary_state(own) or own
     serving = [task for task in snapshot.heard_tasks(service.id) if is_serving(task)]
@@ -119,9 +122,11 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
 
 
 def _has_other_cause(snapshot: Snapshot, service: Service, front_id: str, now: float) -> bool:
-    """Whether errors may come from a restart elsewhere in the stack, which old tasks with open connections may not feel.
+    """Whether a restart elsewhere in the stack may explain the errors. Old tasks with open connections may not notice
+    it.
 
-    A front may also fail for an earlier outage, or for a moment when another backend's connections move."""
+    `front_id` is the routed service, such as nginx, through which requests reach this one. Its errors may also come
+    from an earlier outage, or from a moment when another backend's connections move."""
     stack, began = services_beside(snapshot, service), seconds_of(service.update_status.started_at)
     others = [each for each in stack if each.id != service.id]
     if not front_id:
@@ -132,27 +137,30 @@ def _has_other_cause(snapshot: Snapshot, service: Service, front_id: str, now: f
 
 
 def _new_tasks(snapshot: Snapshot, service: Service, state: ServiceState) -> tuple[frozenset[str], bool]:
-    """The ids of the tasks with the new revision and the new sidecars, and whether others lack only those sidecars."""
+    """The ids of the tasks that have the new revision and the new sidecars.
+
+    Also returns whether other tasks have the new revision but old sidecars."""
     alike = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id == state.revision.id]
     new = frozenset(task.id for task in alike if not state.old_sidecars(task))
     return new, len(new) < len(alike)
 
 
 def _is_on_trial(state: ServiceState, task: Task) -> bool:
-    """Whether the task still awaits its verdict. A canary stays on trial until it fails."""
+    """Whether the task's 5xx rate must still be checked. A canary's task is checked until it fails."""
     return awaits_verdict(state.service, task) or (state.is_canary and not task.verdict.failure)
 
 
 def _rejected_revisions(snapshot: Snapshot, service: Service, serving: Sequence[Task]) -> frozenset[str]:
-    """The ids of the revisions that failed a trial and serve no more, except the previous revision."""
+    """The ids of the revisions that failed for their 5xx rate and no longer serve, except the previous revision."""
     failed = {task.revision_id for task in snapshot.tasks.of_service(service.id) if task.verdict.failure}
     return frozenset(failed - {service.previous_revision_id, *(task.revision_id for task in serving)})
 
 
 def neighbours(snapshot: Snapshot, trial: Trial, now: float) -> list[Node]:
-    """The nodes whose death would look like a bad release: those with the stack's other services, such as its database.
+    """The nodes whose failure would look like a bad release: those with the stack's other services, such as its
+    database.
 
-    Old tasks beside the new ones prove nothing, because their connections may lead to other nodes."""
+    Healthy old tasks do not rule out such a failure, because their connections may lead to other nodes."""
     stack = (snapshot.services.get(trial.service_id) or Service()).spec.labels.get(STACK_LABEL)
     if not stack:
         return []
@@ -171,7 +179,10 @@ def neighbours(snapshot: Snapshot, trial: Trial, now: float) -> list[Node]:
 
 
 def failures(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
-    """Why tasks fail, by id. A task fails by its own responses, or if it has its part in those of the whole revision."""
+    """Maps the id of each new task with too many 5xx responses to the reason in words.
+
+    A task fails if its own rate is clearly too high. It also fails if that is true of the whole revision, and its own
+    rate exceeds the old one."""
     if trial.is_disturbed:
         return {}
     if trial.front_id:
@@ -209,7 +220,9 @@ def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> di
 
 
 def _suspects(trial: Trial, traffic: Windows[ServiceTraffic]) -> frozenset[str]:
-    """The ids of the tasks that do not pass yet. Errors of tasks that have their verdict do not count."""
+    """The ids of the tasks whose verdict waits for more requests, because many of their requests fail so far.
+
+    The errors of tasks that already have a verdict are ignored."""
 
     def own(window: ServiceTraffic) -> Rate:
         if trial.front_id:
@@ -226,14 +239,17 @@ def _has_warmed_up(recent: Rate, usual: Rate) -> bool:
 
 
 def _usual(trial: Trial, traffic: Windows[ServiceTraffic]) -> Rate:
-    """The rate that the new tasks are compared with."""
+    """The error rate that the new tasks are compared with: that of the old tasks, or the site's rate before the
+    change."""
     if trial.front_id:
         return Rate.of(*traffic.remembered.revisions.values()).without(_of_new(trial, traffic.during))
     return _of_old(trial, traffic.during if trial.old_serve else traffic.remembered)
 
 
 def _of_new(trial: Trial, window: ServiceTraffic) -> Rate:
-    """The error rate of the new tasks in one window. Behind a front, all responses count."""
+    """The error rate of the new tasks in one window.
+
+    If requests reach them through another service, such as nginx, this is the rate of all responses of that service."""
     if trial.new_pods and not trial.front_id:
         return Rate.of(*map(window.tasks.get, trial.new_pods))
     return Rate.of(*(part for id_, part in window.revisions.items() if trial.front_id or id_ == trial.revision_id))
@@ -246,7 +262,9 @@ def _of_old(trial: Trial, window: ServiceTraffic) -> Rate:
 
 
 def _excuses(trial: Trial, traffic: Windows[ServiceTraffic]) -> Iterator[Rate]:
-    """Other rates that the new tasks must exceed, because the old revision's average hides them."""
+    """Yields further error rates that the new tasks must exceed to fail.
+
+    Each would show an outage that the old revision's average hides."""
     yield _of_old(trial, traffic.recent)  # an outage that has just begun
     yield _of_old(trial, traffic.lately)
     judged = {task.id for task in trial.tasks}
@@ -260,7 +278,7 @@ def _excuses(trial: Trial, traffic: Windows[ServiceTraffic]) -> Iterator[Rate]:
 
 
 def verdicts(snapshot: Snapshot, trial: Trial, traffic: Windows[ServiceTraffic]) -> list[Change]:
-    """Writes the verdicts to the tasks. `snapshot` may be newer than the trial."""
+    """The changes that store each due task's verdict, passed or failed. `snapshot` may be newer than `trial`."""
     failed, changes = failures(trial, traffic), list[Change]()
     for task_id in sorted({*failed, *(trial.finished - _suspects(trial, traffic))}):
         if (task := snapshot.tasks.get(task_id)) is not None:

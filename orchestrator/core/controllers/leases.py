@@ -4,7 +4,8 @@ A lease is revoked as soon as its node is down or removed. From then on no manag
 it has certainly expired. If the node returns first, the lease is renewed again, and the task continues. A task on an unfit node
 keeps its lease until it is told to stop, because no other node may be able to run it.
 
-A sole writer loses its lease for good when it no longer needs one, for example after a demotion. It keeps running.
+A *sole writer*, the only task that may write to some shared storage, loses its lease for good when it no longer needs
+one, for example after a demotion. It keeps running.
 
 The leader times a lease with its monotonic clock, from the moment when it first sees the revocation in the store. A new
 leader starts counting again. Clocks of different hosts are never compared.
@@ -65,16 +66,18 @@ class TaskLeases:
         self._due.update(dict.fromkeys(filter(None, node_ids), 0.0))
 
     def touch_writers(self) -> None:
-        """Marks the leases of sole writers for another look.
+        """Makes the next step check the leases of sole writers, the only tasks that may write to some shared storage.
 
-        Call this when any service or node has changed, because they may no longer be needed."""
+        Call this when any service or node has changed, because these leases may no longer be needed."""
         self.touch(self._with_writers)
 
     def wake_at(self) -> float | None:
         return earliest(self._due.values())
 
     def step(self, snapshot: Snapshot, now: float, steady: float) -> list[Change]:
-        """Decides on a committed snapshot. `now` is the wall-clock time, `steady` the monotonic time."""
+        """Revokes, expires or renews the leases on the nodes that are due. The snapshot must be a committed one.
+
+        `now` is the wall-clock time, `steady` the monotonic time."""
         due = sorted(node_id for node_id, at in self._due.items() if at <= now)
         return [change for node_id in due for change in self._on_node(snapshot, node_id, now, steady)]
 
@@ -121,7 +124,9 @@ def _decide(snapshot: Snapshot, task: Task, now: float, waited: float) -> tuple[
 
 
 def _is_needless(snapshot: Snapshot, task: Task) -> bool:
-    """Whether a sole writer can do without its lease. Its node may be waiting for the lease until the task runs."""
+    """Whether a running task with a lease for shared storage no longer needs that lease.
+
+    A task that does not run yet keeps its lease, because its node may be waiting for the lease to start it."""
     service = snapshot.services.get(task.service_id)
     if not (task.is_sole_writer and is_live(task) and task.status.state == TASK_STATE_RUNNING):
         return False

@@ -2,8 +2,9 @@
 
 If a few nodes are lost, their tasks are replaced immediately. If many nodes are lost at once, the network has probably
 failed, and the nodes may soon return. Then tasks are replaced slowly, so that the remaining nodes are not overloaded.
-A leader that hears almost nobody may be cut off itself. It replaces nothing for a while.
-It also remembers which nodes keep falling silent. A new leader begins without that knowledge.
+If most nodes stop sending heartbeats together, the leader may be the one that is cut off. It replaces nothing for a
+while. The leader also remembers which nodes are flapping, that is, keep missing their heartbeats. A new leader begins
+without that knowledge.
 """
 
 from bisect import bisect_right
@@ -18,14 +19,14 @@ from orchestrator.core.store import Snapshot
 MASS_LOSS_SHARE = 1 / 3  # replacements are limited if this share of all nodes, and more than one node, is down
 PACED_RATE = 20.0  # replacements per second; one per second for each ready node if that is more
 MAX_DOUBT = 60.0  # seconds
-TOGETHER = 5.0  # seconds within which nodes count as falling silent together
+TOGETHER = 5.0  # seconds within which nodes must fall silent to be one event
 LAST_RETURNS = 10.0  # seconds that the other nodes get when most are back
-FLAPS = 3  # losses within FLAP_WINDOW from which a node counts as unstable
+FLAPS = 3  # losses within FLAP_WINDOW from which a node is flapping
 FLAP_WINDOW = 3600.0  # seconds
 
 
 def is_almost_everybody(silent: int, nodes: int) -> bool:
-    """Whether so many of all nodes are silent that the leader may be the one that is cut off."""
+    """Whether so many nodes have stopped sending heartbeats that the leader may be the one that is cut off."""
     return silent >= 2 and silent > (nodes - 1) / 2
 
 
@@ -34,9 +35,10 @@ def _silent(snapshot: Snapshot) -> list[Node]:
 
 
 def doubt_ends(snapshot: Snapshot, now: float) -> float:
-    """The wall-clock time until which nothing is replaced, because almost all nodes fell silent together. Otherwise 0.
+    """The wall-clock time until which no task is replaced, because the leader may be the one that is cut off.
 
-    Nodes that were never heard since a restore of the swarm do not count."""
+    That is assumed if most nodes stopped sending heartbeats together. Returns 0 otherwise. Nodes that have not reported
+    since a restore of the swarm are ignored."""
     epoch = (snapshot.cluster or Cluster()).restored_epoch
     since = (seconds_of(node.status.since) for node in _silent(snapshot) if node.status.epoch == epoch)
     recent = sorted(at for at in since if abs(now - at) < MAX_DOUBT)
@@ -72,11 +74,12 @@ class ReplacementBudget:
         self._losses = {key: times for key, times in recent if times}
 
     def is_flapping(self, node: Node) -> bool:
-        """Whether the node keeps falling silent, although its agent has been running all the time."""
+        """Whether the node went down at least `FLAP_THRESHOLD` times within `FLAP_WINDOW`, although its agent was
+        running all the time."""
         return len(self._losses.get((node.id, node.status.boot_id), ())) >= FLAPS
 
     def take(self) -> bool:
-        """Whether one more task may be replaced now."""
+        """Returns whether one more task may be replaced now. Uses up a token if replacements are limited."""
         if self.filled_at < self.held_until:
             return False
         if not self.paced:

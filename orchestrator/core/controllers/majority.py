@@ -1,9 +1,9 @@
 """The rule for stopping a member of a quorum on purpose. `disruption` applies it instead of the update's parallelism.
 
-Planned work stops one member at a time, and a healthy one only if a healthy majority remains. A member is *changing* from
-the moment when it has to stop until its successor has served for a while. Meanwhile it holds all others. A member that is
-neither healthy nor changing is *broken*: it holds the others only if the majority needs it. A member that is not healthy may
-always stop.
+Planned work stops one member at a time, and a healthy one only if a healthy majority remains. A member is *changing*
+from the moment when it has to stop until its successor has served for a while. Meanwhile no other member may stop. A
+member that is neither healthy nor changing is *broken*: it blocks the others only if the majority needs it. A member
+that is not healthy may always stop.
 
 The rule reads only the store, so a new leader continues the work of the old one.
 """
@@ -23,12 +23,12 @@ from orchestrator.core.services.verdicts import failed_task, update_failure
 from orchestrator.core.store.states import has_run, is_serving, is_stuck, is_wanted
 from orchestrator.core.volumes.homes import volumes_with_primary
 
-SETTLE_TIME = 5.0  # seconds after a member has stopped, moved or started, in which it still counts as changing
+SETTLE_TIME = 5.0  # seconds after a member has stopped, moved or started, in which no other member may stop
 _UP = (NodeCondition.OK, NodeCondition.DRAINING, NodeCondition.DATA_MOVING)
 
 
 class MemberHealth(NamedTuple):
-    """How a member counts."""
+    """Whether one member of a quorum is healthy, and whether planned work is changing it."""
 
     member: QuorumMember
     is_healthy: bool  # and not about to stop
@@ -37,9 +37,9 @@ class MemberHealth(NamedTuple):
 
 
 def needed_members(member_health: Sequence[MemberHealth], stopping: Collection[MemberId]) -> list[MemberHealth]:
-    """The members that keep those in `stopping` from stopping now. Empty if they may.
+    """The members of a quorum that keep those in `stopping` from stopping now. Empty if they may stop.
 
-    If they are too many even for a healthy quorum, they hold each other."""
+    If `stopping` has too many members even for a healthy quorum, the result is these members themselves."""
     going = [each for each in member_health if each.member.id in stopping and each.is_healthy]
     others = [each for each in member_health if each.member.id not in stopping]
     if not going:
@@ -50,13 +50,15 @@ def needed_members(member_health: Sequence[MemberHealth], stopping: Collection[M
 
 
 def is_short(member_health: Sequence[MemberHealth], stopping: Collection[MemberId]) -> bool:
-    """Whether they could not stop even if all changes ended well."""
+    """Whether the members in `stopping` could not stop even if every member that is being replaced became healthy."""
     hoped = [MemberHealth(each.member, each.is_healthy or each.is_changing, False) for each in member_health]
     return bool(needed_members(hoped, stopping))
 
 
 def health_of_members(state: ServiceState) -> list[MemberHealth]:
-    """The health of the service's slots and of their peers. Empty unless its tasks are or may be members."""
+    """The health of each slot of the service, and of the other services in its quorum.
+
+    Empty unless the service belongs to a quorum, or has a volume for each slot."""
     found: list[MemberHealth] = []
     for service in peers_of(state.snapshot, state.service):
         revision = state.snapshot.revisions[service.revision_id]
@@ -78,7 +80,8 @@ def _member_health(state: ServiceState, member: QuorumMember, slots: int) -> Mem
 
 
 def _is_on_its_way(state: ServiceState, member: QuorumMember) -> bool:
-    """Whether its old task is stopping, its volumes are moving, or its new task is starting without trouble."""
+    """Whether the member's old task is stopping, its volumes are moving, or its new task is starting without
+    trouble."""
     wanted = [task for task in member.tasks if is_wanted(task)]
     if any(not is_wanted(task) and not state.is_released(task) for task in member.tasks):
         return True
@@ -116,7 +119,9 @@ def _settles_at(state: ServiceState, member: QuorumMember) -> float:
 
 
 def _fails_update(state: ServiceState, member: QuorumMember, slots: int) -> bool:
-    """Whether the failure action is about to apply. The others must learn of that first (`failure_of_peer`)."""
+    """Whether this member's failure is about to pause or roll back the update.
+
+    The quorum's other services must learn of that before they stop a member (`failure_of_peer`)."""
     if (
         state.service.update_status.state != types.UPDATE_STATE_UPDATING
         or state.service.waiting

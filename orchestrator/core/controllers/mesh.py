@@ -1,5 +1,5 @@
-"""Keeps `Cluster.mesh`: creates and removes it, rotates the keys, chooses the path MTU and the relay, and lists
-the nodes that cannot encrypt. Pure.
+"""Maintains the WireGuard mesh (`Cluster.mesh`): creates and removes it, rotates the keys, chooses the path MTU and the
+relay, and lists the nodes that cannot encrypt. Pure.
 
 A rotation raises `Mesh.step` through the phases of `mesh.MeshPhase`. The step rises only when all live nodes have applied
 it. So two live nodes are at most one step apart, and each holds the key with which the other sends. All of this state is in
@@ -56,7 +56,7 @@ def awaited_nodes(mesh: Mesh, nodes: Iterable[Node]) -> list[Node]:
 
 
 def mesh_traits(node: object) -> tuple[object, ...] | None:
-    """What `keep_mesh` and the checks for keys read of a node."""
+    """The fields of a node that `keep_mesh` and the checks for encryption keys depend on. None if `node` is no node."""
     if not isinstance(node, Node):
         return None
     status = node.description.mesh
@@ -88,7 +88,8 @@ def _new_mesh(spec: EncryptionSpec, index: int, now: float) -> Mesh:
 
 
 def _rotate(mesh: Mesh, spec: EncryptionSpec, nodes: Iterable[Node], now: float) -> None:
-    """Takes the next step in `mesh`, if it is due."""
+    """Advances the key rotation in `mesh` by one step, if that is due and all live nodes have applied the current
+    step."""
     is_steady = phase_of(mesh.step) is MeshPhase.STEADY
     is_due = not is_steady or spec.rotations != mesh.rotations or _due_at(mesh, spec) <= now
     if not is_due or awaited_nodes(mesh, nodes):

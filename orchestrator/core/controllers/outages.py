@@ -1,17 +1,20 @@
 """Decides what becomes of a task while its node is down, and when the node returns. Pure.
 
-Silence is only a suspicion. So what can be undone happens early, and what cannot happens late:
+A node that sends no heartbeats is *silent*, but may still run its tasks. So reversible steps happen early, and
+irreversible ones late:
 
 * A stateless task gets a successor at once, but stays wanted until that successor serves.
 * A task that could only run on the same node again gets a prepared successor, whose status says what the slot waits for.
   It stays wanted until that successor finds another node after all, as after a failover.
 * A job's task gets no successor for JOB_WAIT, because its work would be done twice. Then its restart policy decides.
-* A task that writes to shared storage waits for GAP_WAIT, because two tasks would write to the same files. So do all tasks
-  of a node that keeps falling silent, and those with a lease, whose successors also wait for it to expire (`leases`).
+* A task that writes to shared storage waits for `SILENT_NODE_WAIT`, because two tasks would write to the same files. So
+  do all tasks of a node that keeps falling silent, and those with a lease, whose successors also wait for it to expire
+  (`leases`).
 * A sole writer without a lease stays wanted, and its successor waits for the node (`volumes.shared_storage`).
 * If the node returns while its task is still wanted, that task serves again, and the successor is dropped.
 
-A task on an unfit node may be the last one that serves. So it stays until its successor can take over, as in a drain.
+An *unfit* node sends heartbeats, but its disk or tunnels do not work. Its task may be the last one that serves. So it
+stays until its successor can take over, as in a drain.
 """
 
 from swarm.basics.clock import seconds_of
@@ -54,9 +57,9 @@ def replaced_at(view: ServiceView, task: Task) -> float:
 
 
 def is_lost_for_good(state: ServiceState, slot: Slot) -> bool:
-    """Whether a job has lost the slot's task with its node, and must not repeat it. The task may still run there.
+    """Whether a job has lost the slot's task with its node, and its restart policy allows no other attempt.
 
-    A global job does without the nodes that are down."""
+    The task may still run on that node. Always False for a global job, which skips the nodes that are down."""
     task = slot.newest
     if not task.slot or not is_job(state.service.spec):
         return False
@@ -68,7 +71,10 @@ def is_lost_for_good(state: ServiceState, slot: Slot) -> bool:
 
 
 def is_bound(state: ServiceState, task: Task) -> bool:
-    """Whether the task may stay on its node, and no other may take over while that node is silent."""
+    """Whether the task is tied to its node, so that no other node may take over while that one sends no heartbeats.
+
+    A task is tied by its data, by shared storage that it writes without a lease, or because no other node is
+    allowed."""
     if not _may_stay(state, task):
         return False
     if state.is_sole_writer and not task.lease and shared_storage_of(state.snapshot, task):
@@ -78,7 +84,7 @@ def is_bound(state: ServiceState, task: Task) -> bool:
 
 
 def is_only_suspected(state: ServiceState, task: Task) -> bool:
-    """Whether the task's node is silent, and it does no harm if the task and its successor both run for a while."""
+    """Whether the task is stateless and its node sends no heartbeats, so that a successor may safely run beside it."""
     if state.node_condition(task) is not NodeCondition.LOST or not is_silent(state.snapshot.nodes[task.node_id]):
         return False
     is_stateless = not (
@@ -88,7 +94,7 @@ def is_only_suspected(state: ServiceState, task: Task) -> bool:
 
 
 def outlasts_outage(state: ServiceState, task: Task, successor: Task) -> bool:
-    """Whether the task's node is down, and the task stays wanted beside this successor."""
+    """Whether a task whose node is down is not marked for shutdown yet, although it has this successor."""
     if state.node_condition(task) is not NodeCondition.LOST:
         return False
     if not successor.node_id and is_bound(state, task):
@@ -100,14 +106,18 @@ def outlasts_outage(state: ServiceState, task: Task, successor: Task) -> bool:
 
 
 def serves_while_unfit(state: ServiceState, task: Task) -> bool:
-    """Whether the task's node is unfit, and the task should keep running until its successor can take over."""
+    """Whether the task should keep serving until its successor can take over, although its node is unfit.
+
+    An unfit node sends heartbeats, but its disk or tunnels do not work."""
     if state.node_condition(task) is not NodeCondition.LOST or is_job(state.service.spec):
         return False
     return is_out_of_service(state.snapshot.nodes[task.node_id]) and is_serving(task) and _keeps_volumes(state, task)
 
 
 def dropped_at(state: ServiceState, successor: Task, old: Task) -> float | None:
-    """When to drop a successor that would only repeat the old task, whose node is back. None if it is needed."""
+    """The wall-clock time at which to drop a successor that is redundant, because the old task's node is back.
+
+    None if the successor is still needed."""
     is_same = successor.revision_id == old.revision_id if state.is_dirty(successor) else not state.is_dirty(old)
     if not is_same or state.node_condition(old) is not NodeCondition.OK or not _may_stay(state, old):
         return None
@@ -125,7 +135,7 @@ def _since(state: ServiceState, task: Task) -> float:
 
 
 def _may_stay(state: ServiceState, task: Task) -> bool:
-    """Whether the task has started, and nothing but an outage speaks against its node."""
+    """Whether the task has started, and has no reason to leave its node other than an outage."""
     if not task.slot or not is_live(task) or task.status.state < TASK_STATE_STARTING:
         return False
     node = state.snapshot.nodes[task.node_id]
@@ -151,5 +161,6 @@ def _keeps_volumes(state: ServiceState, task: Task) -> bool:
 def _stops_tasks(primary: VolumeHome, node: Node) -> bool:
     """Whether the volume's tasks must be stopped, because it is leaving this node.
 
-    A volume that leaves a silent node only loses its lease. The node stops the tasks itself when that has expired."""
+    A volume that leaves a node without heartbeats only loses its lease. The node stops the tasks itself when that has
+    expired."""
     return primary.HasField("leaving_since") and not is_silent(node)

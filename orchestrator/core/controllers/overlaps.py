@@ -38,7 +38,8 @@ def delays_update(state: ServiceState, slot: Slot) -> bool:
 
 
 def delays_replacement(state: ServiceState, slot: Slot) -> bool:
-    """Whether the slot's running task gets no successor yet. That task would be one more that stops."""
+    """Whether the slot's running task must wait for its successor, because the slot cannot have another stopping
+    task."""
     return bool(slot.leaving) and must_wait_for(state, slot, [*slot.leaving, slot.newest])
 
 
@@ -54,7 +55,7 @@ def _may_overlap(state: ServiceState, slot: Slot, stopping: Sequence[Task]) -> b
 
 
 def _runs_alone(state: ServiceState) -> bool:
-    """Whether two tasks of a slot would get in each other's way, whatever the order says."""
+    """Whether two tasks of a slot must never run at the same time, whatever the update order says."""
     service = state.service
     is_exclusive = is_job(service.spec) or forms_quorum(state.snapshot, service)
     return is_exclusive or state.runs_once or any(map(must_stop_first, state.sidecars))

@@ -12,7 +12,7 @@ from orchestrator.core.store import Snapshot
 def measure_own(snapshot: Snapshot, own: OwnChange, before: UpdateStatus, now: float) -> RolloutProgress:
     """Measures the progress of one command's or release's change, as `measure` does for the service.
 
-    The change has not converged if the service has converged without it."""
+    If a later change has replaced this one, or it was undone, the outcome says so even if the service has converged."""
     service = own.service
     if sentence := own.overtaken():
         return RolloutProgress(OUTCOME_OVERTAKEN, sentence)

@@ -1,7 +1,8 @@
 """Limits how many tasks of a service are replaced at the same time.
 
-While a prepared task takes over, its slot has no serving task. Several may be ready at the same moment, for example when
-a registry is back or a node has room again. `HandoverLimiter` keeps them from taking over all at once.
+A *prepared* task waits in the state READY until the old task of its slot has stopped. During that handover, the slot
+has no serving task. Several may be ready at the same moment, for example when a registry is back or a node has room
+again. `HandoverLimiter` keeps them from taking over all at once.
 """
 
 from collections.abc import Sequence
@@ -23,12 +24,12 @@ VERDICT_TIMEOUT = 10.0  # seconds after the monitor period for which an update w
 
 
 def gets_verdict(service: Service, task: Task) -> bool:
-    """Whether proxies see the task's responses, directly or through another service."""
+    """Whether the task's 5xx rate can be checked: proxies see its responses, directly or through another service."""
     return bool(service.spec.routes or task.expected.front_id)
 
 
 def awaits_verdict(service: Service, task: Task) -> bool:
-    """Whether this is a new task of an update, and its responses have not been judged yet."""
+    """Whether this is a new task of an update whose 5xx rate has yet to be checked."""
     status = service.update_status
     if not gets_verdict(service, task) or status.state != UPDATE_STATE_UPDATING or task.HasField("verdict"):
         return False
@@ -36,14 +37,16 @@ def awaits_verdict(service: Service, task: Task) -> bool:
 
 
 def outlived_at(service: Service, task: Task) -> float:
-    """The wall-clock time at which a running task has outlived its monitor period."""
+    """The wall-clock time at which a running task's monitor period ends.
+
+    That is `VERDICT_TIMEOUT` later while the task's 5xx rate has yet to be checked."""
     end = seconds_of(task.status.recorded_at) + awaited_period(service)
     return end + VERDICT_TIMEOUT if awaits_verdict(service, task) else end
 
 
 @dataclass
 class HandoverLimiter:
-    """Decides in each round which slots may stop their old task for a prepared one."""
+    """Decides in each round which slots may stop their old task, so that a new task in the state READY can start."""
 
     state: ServiceView
     slots: Sequence[Slot]
@@ -83,7 +86,8 @@ class HandoverLimiter:
         return True
 
     def waits_for(self, slot: Slot) -> bool:
-        """Whether the slot may delay the handover of another."""
+        """Whether the slot may delay the handover of another, because its own handover or the delay after it is not
+        over."""
         return self._is_between(slot) or (len(slot.tasks) > 1 and self._settles_at(slot) > self.state.now)
 
     def _is_between(self, slot: Slot) -> bool:

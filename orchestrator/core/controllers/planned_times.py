@@ -1,4 +1,5 @@
-"""Remembers for which planned times a job has run, so that none runs again after the clock was set back. Pure.
+"""Remembers for which times of its cron schedule a job has run, so that none runs again after the clock was set back.
+Pure.
 
 Consecutive times form one period. If there are too many periods, the two nearest become one. That only hides times that
 were missed, and keeps the wide gap that a wrong clock has jumped over.
@@ -14,7 +15,7 @@ MAX_PERIODS = 8
 
 
 def next_planned(service: Service, after: float) -> float | None:
-    """The first planned time after `after` that has had no run."""
+    """The first time of the job's cron schedule after `after` for which the job has not run yet."""
     planned = _firing(service, after)
     while planned is not None and (until := ran_until(service, planned)):
         planned = _firing(service, until)
@@ -22,7 +23,7 @@ def next_planned(service: Service, after: float) -> float | None:
 
 
 def ran_until(service: Service, planned: float) -> float:
-    """The end of the period that has this time. 0 if the job has not run for it."""
+    """The end of the recorded period of past runs that contains `planned`. 0 if the job has not run for that time."""
     single = [(at, at) for run in service.runs if (at := seconds_of(run.planned_at))]  # stored periods may lack them
     return max((until for since, until in (*_periods(service), *single) if since <= planned <= until), default=0.0)
 

@@ -132,7 +132,7 @@ class TaskCounts:
         return [task for task in tasks if task.status.state == TASK_STATE_RUNNING and task.node_id not in lost]
 
     def problem(self, service: Service) -> str:
-        """Why a task of the service does not run, from the status of this task or of the one before it. May be empty."""
+        """Why one of the service's tasks does not run, from its own status or that of its predecessor. May be empty."""
         troubled = nsmallest(MAX_EXAMINED, self._snapshot.tasks.troubled(service.id), key=_age)
         # A later run of a job supersedes the problems of earlier ones.
         keys = None if troubled and service.runs else set(map(slot_key, troubled))
@@ -188,7 +188,7 @@ def measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: flo
 
     `before` is the service's update status right after the change. `now` is the wall-clock time.
 
-    A service that waits for the rest of its pod fails with that."""
+    A service without an outcome yet fails if another service of its pod has failed."""
     progress = _measure(snapshot, service, before, now)
     if not progress.outcome and (pod := pod_of(snapshot, service.id)) is not None:
         others = (_measure(snapshot, each, each.update_status, now) for each in pod.services if each.id != service.id)
@@ -236,7 +236,7 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
 
 
 def _awaited_stop(state: ServiceState, slots: Sequence[Slot], *, lacks_slots: bool) -> Task | None:
-    """A task that takes long to stop, and holds up the service."""
+    """A task that takes long to stop, and that the service's change is waiting for. None if there is none."""
     awaited = (task for slot in slots if slot.leaving and _is_held(state, slot, lacks_slots) for task in slot.leaving)
     return next((task for task in awaited if is_finishing(state.snapshot, task, state.now)), None)
 
@@ -274,7 +274,9 @@ def _conclusion(
 
 
 def _vacant(snapshot: Snapshot, service: Service, now: float, *, in_rollback: bool) -> list[Task]:
-    """The newest task of each vacant slot. Empty if all slots are vacant."""
+    """The newest task of each slot that does not serve, fits no node, and need not be waited for.
+
+    Empty if that is true of all slots, and for jobs."""
     state = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
     slots = mode_of(service).awaited(state, state.slots()) or ()
     found = [slot.newest for slot in slots if is_vacant(state, slot, in_rollback=in_rollback)]
@@ -396,7 +398,8 @@ def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatu
 
 
 def _outcome_of_waiting(state: ServiceState) -> tuple[Outcome.ValueType, str]:
-    """The outcome for a service that waits for a dependency. It has failed if the dependency failed."""
+    """The outcome and message for a service that waits for a dependency. The service fails if the dependency has
+    failed."""
     missing = unmet_dependency(state.snapshot, state.service, state.now)
     other = None if missing is None else state.snapshot.services.by_name(missing.service)
     if missing is None or other is None:
@@ -418,14 +421,15 @@ def _ended(tasks: Sequence[Task]) -> str:
 
 
 def vacancy(tasks: Sequence[Task]) -> str:
-    """Names a task that a change did not wait for."""
+    """Describes the first of these tasks, which a change did not wait for, and why it does not run. Empty if none."""
     for task in tasks:
         return f"{task_name(task.service_name, task.slot, task.node_id)} does not run yet: {task.status.message}"
     return ""
 
 
 def closed_port(service: Service, tasks: Sequence[Task]) -> str:
-    """Names a task that counts as running although the port of its route was closed."""
+    """Describes the first task that became RUNNING although the port of its route was closed. Empty if there is
+    none."""
     for task in tasks:
         if has_closed_port(service, task):
             problem = task.status.route_problem or task.status.message.rpartition(STARTED_ALTHOUGH)[2]

@@ -4,10 +4,11 @@ A task is removed only if it certainly does not run any more: its agent confirme
 its node was removed from the swarm. If a service is removed while a node is down, the tasks of that node stay in the store.
 Their desired state is REMOVE until the node returns or is removed.
 
-A service that is stopped or has no replicas keeps its last tasks. So their logs can be read, and new tasks return to the nodes
-with their volumes. For the same reason each slot keeps the last task that ran, however many have failed to start since, and
-the tasks that show where its data is, even if the service no longer has that slot. Slots also keep the last tasks that
-were ready, wrote, and had a snapshot. They show whether it is a database, which version has opened its data, and the way back.
+A service that is stopped or has no replicas keeps its last tasks. So their logs can be read, and new tasks return to
+the nodes with their volumes. For the same reason each slot keeps the last task that ran, however many have failed to
+start since, and the tasks that show where its data is, even if the service no longer has that slot. Slots also keep the
+last tasks that were ready, that wrote data, and that had a volume snapshot. These show whether the service is a
+database, which version has opened its data, and which snapshot a rollback can restore.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -71,13 +72,15 @@ def reap_versions(snapshot: Snapshot) -> list[Change]:
 
 
 def may_forget(snapshot: Snapshot, task: Task) -> bool:
-    """Whether the task certainly runs on no node of the swarm. A singleton's task must not run on a removed node either."""
+    """Whether the task may be removed from the store, because it certainly runs on no node of the swarm.
+
+    A task on a removed node must stay while it may still hold a lease."""
     is_gone = bool(task.node_id and task.node_id not in snapshot.nodes)
     return is_confirmed_stopped(task) or (is_gone and not may_hold_lease(task))
 
 
 def _forgettable(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...], *, is_idle: bool) -> list[Task]:
-    """The tasks of one slot that may leave the store."""
+    """The tasks of one slot that may be removed from the store."""
     finished = [task for task in tasks if not is_wanted(task) and may_forget(snapshot, task)]
     if not _has_slot(service, tasks, is_idle=is_idle):
         return finished
@@ -96,7 +99,7 @@ def _has_slot(service: Service, tasks: Sequence[Task], *, is_idle: bool) -> bool
 
 
 def _beyond_limit(snapshot: Snapshot, service: Service, tasks: Sequence[Task], history: list[Task]) -> list[Task]:
-    """The oldest tasks of a slot's `history`, except those that later decisions read."""
+    """The finished tasks of a slot that exceed the task history limit, except those that later decisions read."""
     keep = history_limit(snapshot)
     if (revision := snapshot.revisions.get(service.revision_id)) is not None:
         keep = max(keep, revision.spec.task.restart.max_attempts)  # the restart policy counts these tasks
@@ -130,13 +133,18 @@ def _showing_data(snapshot: Snapshot, service: Service, task: Task) -> set[str]:
 
 
 def _is_needed(snapshot: Snapshot, inherited: anonymous.Inherited) -> bool:
-    """Whether the holder must stay. It outlasts its node if the volume has moved away, because only it names that volume."""
+    """Whether the old task that records an anonymous volume must stay in the store.
+
+    It stays while its node is in the swarm. If the volume has moved to another node, the task stays even longer,
+    because no other object names that volume."""
     has_moved = inherited.node_id in snapshot.nodes and is_confirmed_stopped(inherited.holder)
     return has_moved or inherited.holder.node_id in snapshot.nodes
 
 
 def _is_noise(service: Service, task: Task) -> bool:
-    """Whether a replaced task never reached a node, so that it would stay pending. Updates and runs still count it."""
+    """Whether a replaced task never reached a node, so that the history would show it as pending for ever.
+
+    False for a job's task and during an update, because runs and updates still count such tasks."""
     return task.status.state < TASK_STATE_ASSIGNED and not task.run and service.update_status.state not in IN_PROGRESS
 
 

@@ -10,7 +10,7 @@ starts first, unless the service's update order is explicitly stop-first.
 Only healthy tasks of replicated services move. The service must not be updating, and its tasks must not use volumes or host
 directories.
 
-The members of a quorum move only to get apart, one at a time (`separation`).
+The members of a quorum move only to get onto separate nodes or zones, one at a time (`separation`).
 """
 
 from collections import Counter
@@ -90,7 +90,7 @@ def plan_moves(
 
 
 def moves_away(snapshot: Snapshot, tasks: Sequence[Task], now: float) -> list[Move]:
-    """The best other node for each of these tasks that may move, even if the load gets less even."""
+    """Plans a move to the best other node for each of these tasks that may move, even if the load gets less even."""
     tallies, moves = _settled_tallies(snapshot) if tasks else {}, []
     for service in filter(None, map(snapshot.services.get, sorted({task.service_id for task in tasks}))):
         movable = _Movable.of(snapshot, service, tallies, now)
@@ -102,7 +102,9 @@ def moves_away(snapshot: Snapshot, tasks: Sequence[Task], now: float) -> list[Mo
 
 
 def _settled_tallies(snapshot: Snapshot) -> dict[str, NodeTally]:
-    """What each node runs once the running replacements are over: of several tasks in a slot, only the newest counts."""
+    """What each node will run when the current replacements have finished, by node id.
+
+    Of several live tasks in a slot, only the newest is counted."""
     tallies = {node.id: tally(snapshot, node) for node in snapshot.nodes}
     for service in snapshot.services:
         for _, tasks in snapshot.tasks.slots(service.id):
@@ -127,7 +129,10 @@ def _plan_round(movable: Iterable[_Movable], plan: MovePlan, *, own: bool) -> bo
 def _groups_to_separate(
     snapshot: Snapshot, services: Iterable[Service], with_volumes: Collection[str]
 ) -> Iterable[list[Service]]:
-    """The idle services that may move to get away from their peers, grouped by these peers."""
+    """The services that may move to get away from the other members of their quorum, grouped by quorum.
+
+    A service in `with_volumes` that has no quorum but a volume for each slot is a group of its own. Services with an
+    unfinished update are not."""
     groups: dict[str, list[Service]] = {}
     for service in services:
         peers = peers_of(snapshot, service)
@@ -143,7 +148,7 @@ def _is_idle(service: Service) -> bool:
 def _separate(
     snapshot: Snapshot, group: Sequence[Service], with_volumes: Collection[str], plan: MovePlan, now: float
 ) -> None:
-    """Adds the moves of some services that are peers."""
+    """Adds the moves to `plan` that put the members of one quorum on different nodes and in different zones."""
     state = ServiceState(snapshot, group[0], snapshot.revisions[group[0].revision_id], now)
     member_health = health_of_members(state)
     members = [each.member for each in member_health]
@@ -273,7 +278,9 @@ class _Movable:
         return branches_of(node, self.preferences)
 
     def _change(self, branches: Counter[BranchKey], source: NodeTally, target: NodeTally) -> tuple[int, ...]:
-        """Half the change of the sum of squares at each level. Negative values mean a more even load."""
+        """How a move from `source` to `target` would change the balance, with one number for each level of the load.
+
+        Each number is half the change of the sum of the squared loads. Negative values mean a more even load."""
         change = [
             0 if left == entered else branches[entered] + 1 - branches[left]
             for left, entered in zip(self._path(source.node), self._path(target.node), strict=True)

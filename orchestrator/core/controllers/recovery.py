@@ -1,7 +1,8 @@
-"""Says until when a stack may fail its visitors for a reason that is no fault of a new version. Pure.
+"""Says until when a stack's errors may have another cause than a new version. Pure.
 
-There are two such reasons: a host is lost or returns, or a service has no serving task because its old one had to stop first.
-Callers then need some time to notice that their connections are dead, and to open new ones. A crash is no such reason.
+There are two such causes: a host is lost or returns, or a service has no serving task because its old one had to stop
+first. Callers then need some time to notice that their connections are dead, and to open new ones. A crash is never
+such a cause.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,21 +22,25 @@ SHORT_RECOVERY = 6.0  # seconds after the restart of a service without a port; c
 
 
 def recovered_at(snapshot: Snapshot, services: Sequence[Service], watched_since: float) -> float:
-    """The wall-clock time from which errors count again. It is infinite while one of the services is still away.
+    """The wall-clock time at which these services have recovered from a lost host or a planned restart.
 
-    A service that was away long before `watched_since` does not count, because the stack has worked without it."""
+    Only errors after that time may fail an update. The time is infinite while a restarted service has no task yet. A
+    service that stopped long before `watched_since` is ignored, because the stack has worked without it."""
     node_ids = {task.node_id for service in services for task in _tasks_that_ran(snapshot, service)}
     changes = (seconds_of(node.status.since) + RECOVERY for node in filter(None, map(snapshot.nodes.get, node_ids)))
     return max([*changes, restarted_at(snapshot, services, watched_since)])
 
 
 def restarted_at(snapshot: Snapshot, services: Iterable[Service], watched_since: float) -> float:
-    """Like `recovered_at`, but only for services that had no serving task."""
+    """The wall-clock time at which callers have recovered from restarts that left a service without a serving task.
+
+    Unlike `recovered_at`, this ignores hosts that were lost or have returned."""
     return max((_recovery_from_gap(snapshot, service, watched_since) for service in services), default=0.0)
 
 
 def serving_nodes(snapshot: Snapshot, services: Sequence[Service]) -> list[Node]:
-    """The nodes whose death would look like a bad version until the managers notice it."""
+    """The nodes with serving tasks of these services. Their failure would look like a bad version until it is
+    noticed."""
     ids = {task.node_id for service in services for task in snapshot.tasks.of_service(service.id) if is_serving(task)}
     return [node for node in map(snapshot.nodes.get, sorted(ids)) if node and node.status.state != NODE_STATE_DOWN]
 
@@ -46,7 +51,9 @@ def _tasks_that_ran(snapshot: Snapshot, service: Service) -> list[Task]:
 
 
 def _recovery_from_gap(snapshot: Snapshot, service: Service, watched_since: float) -> float:
-    """When its callers have recovered, if its last old task left before any new one served. Otherwise 0."""
+    """The wall-clock time at which the service's callers have recovered from a restart with downtime.
+
+    0 unless the last old task stopped before any new one served."""
     ran = _tasks_that_ran(snapshot, service)
     has_clients = bool(service.spec.routes) or any(map(client_ports, ran))
     left = {task.id: _left_at(snapshot, task, has_clients) for task in ran}

@@ -11,7 +11,8 @@ happens if an earlier run has not ended:
 * allow: the runs run concurrently.
 * replace: the new run stops the earlier ones. If several runs are late, only the latest starts.
 
-An isolated swarm starts no planned runs. After `swarm resume` they are late, as after an outage.
+A restored swarm that is still on standby starts no planned runs. After `swarm resume` they are late, as after an
+outage.
 
 A run that exceeds the job's timeout gets no new tasks. It ends when its tasks have stopped, so runs do not overlap.
 
@@ -47,7 +48,7 @@ MAX_CONCURRENT_RUNS = 20  # keeps a job that never ends from filling the cluster
 
 
 class Runs(NamedTuple):
-    """A job's service with updated runs, and when to look at it again."""
+    """A copy of a job's service with updated runs, and the wall-clock time at which to check them again."""
 
     service: Service
     wake_at: float | None = None
@@ -62,7 +63,7 @@ def is_scheduled(service: Service) -> bool:
 
 
 def running_task(snapshot: Snapshot, service: Service) -> Task | None:
-    """A task that a node runs for a job without a schedule, such as a migration. It may be stopping."""
+    """A task of an unscheduled job, such as a migration, that is active on a node that is up. It may be stopping."""
     if not service.runs or is_scheduled(service) or service.spec.task.HasField("one_off"):
         return None
     for task in snapshot.tasks.of_service(service.id):
@@ -93,7 +94,9 @@ def is_run_requested(state: ServiceState) -> bool:
 
 
 def skip_run(snapshot: Snapshot, service: Service, now: float) -> None:
-    """Changes a job so that its spec counts as done. Its active runs stop."""
+    """Records a skipped run in `service`, so that the job does not run for its current spec. Its active runs stop.
+
+    Does nothing if the job has a schedule, or if its last run had this spec."""
     ran = _last_revision(snapshot, service)
     if not is_scheduled(service) and (ran is None or ran.spec.task != service.spec.task):
         _start(now, service, None, replaces=True)
@@ -102,7 +105,9 @@ def skip_run(snapshot: Snapshot, service: Service, now: float) -> None:
 
 
 def is_skipped(snapshot: Snapshot, service: Service) -> bool:
-    """Whether the job's current spec needs no run. A new version of a secret starts none, so it changes nothing here."""
+    """Whether the job's last run was skipped, and its spec has not changed since.
+
+    A new version of a secret is no such change, because it starts no run."""
     ran = _last_revision(snapshot, service)
     return (
         ran is not None and service.runs[-1].skipped and not revisions.replaces(ServiceRevision(spec=service.spec), ran)
@@ -150,7 +155,7 @@ def _deadline(service: Service, run: JobRun) -> float | None:
 
 
 def has_timed_out(state: ServiceState) -> bool:
-    """Whether the timeout has failed the run that users requested last."""
+    """Whether the job's last run failed by exceeding its timeout, and no new run is requested."""
     last = last_run(state.service)
     return last is not None and last.timed_out and last.failed and not is_run_requested(state)
 

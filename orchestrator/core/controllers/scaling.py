@@ -1,10 +1,12 @@
 """Chooses the number of replicas of a service that autoscales. Pure. `manager.autoscaler` measures and stores.
 
-Each look gives a *wish*: the load of all tasks divided by the target for one. A wish within 10 % of the current count is that
-count. The service grows to the lower of the last two wishes, so one spike adds nothing. It shrinks to the highest wish of five
-minutes, so it does not swing. If figures are missing, the wish is at least the current count.
+Each measurement gives a *recommendation*: the load of all tasks divided by the target for one task. If that is within
+10 % of the current count, the current count is recommended. The service grows to the lower of the last two
+recommendations, so one spike adds nothing. It shrinks to the highest recommendation of five minutes, so it does not
+oscillate. If metrics are missing, the recommendation is at least the current count.
 
-Wishes are not stored. A new leader begins with the current count, so it waits five minutes before it shrinks a service.
+Recommendations are not stored. A new leader begins with the current count, so it waits five minutes before it shrinks a
+service.
 """
 
 import math
@@ -28,7 +30,7 @@ from orchestrator.stacks.states import has_outcome
 INTERVAL = 10.0  # seconds between two looks
 REQUEST_WINDOW = 30.0  # seconds; proxies count in steps of five
 TOLERANCE = 0.1
-CALM = 300.0  # seconds in which no wish may be higher, before a service shrinks
+CALM = 300.0  # seconds for which all recommendations must be lower, before a service shrinks
 WARM_UP = 30.0  # seconds; many programs use much CPU time when they start
 
 
@@ -42,7 +44,7 @@ class Total(NamedTuple):
 
 @dataclass(frozen=True)
 class Load:
-    """What was measured, by task id. A task without an entry has no figure."""
+    """The measured load of a service's tasks, by task id. A task that could not be measured has no entry."""
 
     cpus: Mapping[str, float] = field(default_factory=dict)
     requests: Mapping[str, float] = field(default_factory=dict)  # a second; also of tasks that have stopped
@@ -59,8 +61,8 @@ class Wish(NamedTuple):
 def may_scale(snapshot: Snapshot, service: Service) -> bool:
     """Whether autoscaling may change the service now.
 
-    It waits for an update, which has its own pace, and whose extra tasks would distort the figures. It does not wait for
-    the release conditions, because a backlog could then fail a good version."""
+    Autoscaling waits for an update, which has its own pace, and whose extra tasks would distort the metrics. It does
+    not wait while alerts judge the update's new tasks, because a backlog could then fail a good version."""
     if not is_autoscaled(service.spec) or service.removing or service.stopped:
         return False
     status = service.update_status
@@ -74,7 +76,9 @@ def _is_updating(service: Service) -> bool:
 
 
 def released_with(snapshot: Snapshot, service: Service) -> list[Service]:
-    """The services of the release or update that is in progress for its stack or pod. Empty if there is none."""
+    """The services that a release in progress for this service's stack, or an update of its pod, may change.
+
+    Empty if neither is in progress."""
     stack, pod = service.spec.labels.get(STACK_LABEL, ""), [service, *sidecars_of(snapshot, service.id)]
     if not all(map(has_outcome, snapshot.releases.named(stack))):
         return list(snapshot.services.in_stack(stack))
@@ -82,7 +86,10 @@ def released_with(snapshot: Snapshot, service: Service) -> list[Service]:
 
 
 def make_room(snapshot: Snapshot, service: Service) -> list[Change]:
-    """Drops the replicas that a release waits for in vain, or else one whose reservation it needs."""
+    """Lowers the count of an autoscaled service if its extra replicas block a release or an update.
+
+    Drops the replicas that fit no node, because the release would wait for them. Otherwise drops one replica if a
+    waiting task needs its reservation."""
     if not _has_grown(service) or not (released := released_with(snapshot, service)):
         return []
     tasks = [each for each in snapshot.tasks.of_service(service.id) if not each.canary and not is_ended(each)]
@@ -105,7 +112,7 @@ def _has_grown(service: Service) -> bool:
 
 
 def _is_in_the_way(snapshot: Snapshot, tasks: Sequence[Task], other: Service) -> bool:
-    """Whether a task of `other` lacks only the room that `tasks` have."""
+    """Whether a task of the service `other` fits no node only because of the resources that `tasks` hold."""
     places = {(task.node_id, task.revision_id) for task in tasks if task.node_id in snapshot.nodes}
     for task in snapshot.tasks.of_service(other.id):
         if not (is_wanted(task) and is_unplaceable(task)) or (task.opens_slot and _has_grown(other)):
@@ -132,7 +139,7 @@ def wish_of(snapshot: Snapshot, service: Service, load: Load, now: float, at: fl
 
 
 def _needs(snapshot: Snapshot, service: Service, load: Load, now: float) -> Iterator[tuple[float, bool, str]]:
-    """Yields for each target how many tasks the load needs, whether all figures are there, and the reason in words."""
+    """Yields one tuple for each autoscaling target: the tasks needed, whether all metrics are there, and the reason."""
     settings, tasks = service.spec.autoscale, measured_tasks(snapshot, service)
     if target := settings.nano_cpus / 1e9:
         known = [task for task in tasks if task.id in load.cpus]
@@ -152,13 +159,15 @@ def _needs(snapshot: Snapshot, service: Service, load: Load, now: float) -> Iter
 
 
 def remembered(service: Service, earlier: Sequence[Wish], wish: Wish) -> list[Wish]:
-    """The wishes that still count, the oldest first."""
+    """The recommendations of the last `SCALE_DOWN_WINDOW` seconds and the new one, oldest first.
+
+    If there is no earlier one, the current replica count takes its place."""
     recent = [each for each in earlier if wish.at - each.at <= CALM]
     return [*(recent or [Wish(wish.at, current_replicas(service))]), wish]
 
 
 def rescale(service: Service, wishes: Sequence[Wish]) -> list[Change]:
-    """The change that sets the number of replicas from the wishes. Empty if the count stays."""
+    """The change that sets the number of replicas from the recent recommendations. Empty if the count stays."""
     current = current_replicas(service)
     chosen = min(reversed(wishes[-2:]), key=lambda wish: wish.replicas)
     if chosen.replicas <= current:

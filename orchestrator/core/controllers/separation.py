@@ -37,7 +37,9 @@ class Separation(NamedTuple):
 def separations(
     snapshot: Snapshot, members: Sequence[QuorumMember], movable: Sequence[QuorumMember], now: float
 ) -> Iterator[Separation]:
-    """The moves in their order. Each of the `movable` members has at most one. `now` is the wall-clock time."""
+    """Yields the moves that spread the members of a quorum over nodes and zones, in the order in which to make them.
+
+    Each of the `movable` members moves at most once. `now` is the wall-clock time."""
     places = {each.id: destination_of(snapshot, each) for each in members}
     peers = {each.service.id for each in members}
     left = [each for each in movable if each.node_id == places[each.id] and _can_move(snapshot, each, peers)]

@@ -175,13 +175,14 @@ class ServiceState:
 
     @cached_property
     def written_path(self) -> str:
-        """Where its tasks write to an anonymous volume. Empty if they do not."""
+        """The path at which the service's tasks write to an anonymous volume. Empty if they do not."""
         return anonymous.written_path(self.snapshot, self.service)
 
     def why_stop_first(self, key: SlotKey) -> str:
         """Why the slot's old task must stop before the next one starts.
 
-        Empty unless the slot's next task may have to inherit a volume. A task's status knows before the nodes' reports."""
+        Empty unless the next task may have to inherit an anonymous volume. The slot's own tasks are checked first,
+        because their statuses show a write before the nodes' reports do."""
         own = (each.volume.target for each in anonymous.binding(self.snapshot, self.service, key))
         path = next(own, "") or self.written_path
         return path and f"it continues with the data at {path}"
@@ -195,7 +196,7 @@ class ServiceState:
         return has_slot_volumes(self.whole_spec) or has_namesakes or self.has_anonymous_data
 
     def _moving(self, slot: int) -> dict[str, bool]:
-        """The nodes that volumes of the slot will leave, each with whether the tasks there have to stop now."""
+        """Maps each node that a volume of the slot will leave to whether the tasks there have to stop now."""
         spec = self.whole_spec
         if not (spec.container.mounts or self.has_anonymous_data):
             return {}
@@ -224,12 +225,15 @@ class ServiceState:
     def must_leave(self, task: Task) -> bool:
         """Whether a task on a draining node stops even if no successor can start.
 
-        A host that shuts down cannot wait. A clone must not hold up the work on a node, and `service run` never runs twice."""
+        That applies in three cases. A host that shuts down cannot wait. A task with low priority, such as that of a
+        cloned stack, must not delay a node's maintenance. A task of `service run` never gets a successor."""
         is_one_off = self.service.spec.task.HasField("one_off")
         return self.is_shutting_down(task) or is_one_off or has_low_priority(self.snapshot, task.service_name)
 
     def must_stop(self, task: Task) -> bool:
-        """Whether a serving task is about to stop, whatever the rules of `disruption` say."""
+        """Whether a serving task is about to stop, so that it cannot be relied on to keep serving.
+
+        It is if this round stops its slot, if its host shuts down, or if its data moves."""
         is_taken = slot_key(task) in self.stopping
         return is_taken or self.is_shutting_down(task) or self.node_condition(task) is NodeCondition.DATA_MOVING
 
@@ -263,7 +267,9 @@ class ServiceState:
         return NodeCondition.DRAINING if node.spec.availability == AVAILABILITY_DRAIN else NodeCondition.OK
 
     def is_released(self, task: Task) -> bool:
-        """Whether a successor may start, because the task has stopped or its node is lost."""
+        """Whether an old task no longer keeps its successor from starting, because it has stopped or its node is lost.
+
+        A task with a lease blocks its successor for as long as it may hold that lease."""
         if task.lease:
             return not may_hold_lease(task)
         if self.awaits_node_of(task):
@@ -281,9 +287,10 @@ class ServiceState:
 
     @cached_property
     def writes_to_shared_storage(self) -> bool:
-        """Whether the tasks write to storage other than a local volume.
+        """Whether the tasks have a writable mount of storage that other nodes may reach.
 
-        A directory of the host counts too, because it may be on a file server."""
+        That is any source other than a local volume. It includes a bind mount, because its directory may be on a file
+        server."""
         local, mounts = set(local_volumes(self.snapshot, self.whole_spec)), self.whole_spec.container.mounts
         return any(mount.source and not mount.read_only and mount.source not in local for mount in mounts)
 
@@ -302,7 +309,9 @@ class ServiceState:
         return known
 
     def has_old_spec(self, task: Task) -> bool:
-        """Like `spec_is_old`, but new constraints do not count if the task's node meets them."""
+        """Whether the task must be replaced because the service's task spec has changed.
+
+        A placed task need not be replaced if only constraints have changed, and its node meets them."""
         if not self.spec_is_old(task.revision_id):
             return False
         if task.status.state < TASK_STATE_ASSIGNED or task.canary or task.partner_id:
@@ -323,7 +332,9 @@ class ServiceState:
         )
 
     def has_old_label(self, task: Task) -> bool:
-        """Whether the service has become a singleton since the task was created, or the reverse. A job's task continues."""
+        """Whether the service has become a singleton since the task was created, or has ceased to be one.
+
+        Always False for a job's task, which continues."""
         is_old = not task.lease if self._is_singleton else bool(task.lease) and not task.is_sole_writer
         return is_old and not task.run
 
@@ -358,7 +369,7 @@ class ServiceState:
 
 @dataclass
 class ServiceView(ServiceState):
-    """A `ServiceState` with what a controller needs to create tasks."""
+    """One service in one snapshot (`ServiceState`), plus what a controller needs to create tasks in one round."""
 
     new_id: Callable[[], str]
     budget: ReplacementBudget
@@ -376,10 +387,11 @@ class ServiceView(ServiceState):
         consecutive_failures: int = 0,
         opens_slot: bool = False,
     ) -> Create:
-        """Creates a task for a slot. The default is the current revision, with those of the sidecars. With `revision_id`,
-        it gets the sidecars that the slot had with that revision.
+        """Returns the change that creates a task in a slot.
 
-        Set `opens_slot` if the service wants no other task in the slot, for example after `service start`."""
+        By default the task gets the current revisions of the service and its sidecars. With `revision_id`, it gets the
+        sidecars that the slot had with that revision. Set `opens_slot` if the service wants no other task in the slot,
+        for example after `service start`."""
         run, slot = key if isinstance(key, tuple) else (0, key)
         task = copy_of(self._blank_task)
         task.id, task.desired_state = self.new_id(), desired

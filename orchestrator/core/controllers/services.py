@@ -77,7 +77,10 @@ def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
 
 
 def _drop_connections(service: Service, slots: list[Slot]) -> list[Update]:
-    """Lets the tasks that a hurrying rollback stops get their stop signal at once. Their callers would keep failing."""
+    """Marks the stopping tasks of an urgent rollback, so that they get their stop signal without waiting for
+    connections.
+
+    A rollback is urgent if most requests fail. The callers of these tasks would otherwise keep failing."""
     leaving = (task for slot in slots for task in slot.leaving) if is_hurrying(service) else ()
     tasks = [
         copy_of(task) for task in leaving if task.revision_id != service.revision_id and not task.drops_connections
@@ -92,9 +95,11 @@ def _mark_interchangeable(view: ServiceView, slots: list[Slot]) -> list[Update]:
 
 
 def _pass_on_project_paths(service: Service, slots: list[Slot]) -> list[Update]:
-    """Gives the running tasks the service's current project paths.
+    """Copies the service's project paths to its running tasks.
 
-    A node has only the revision that a task began with, and a deployment can name these paths without new tasks."""
+    At these paths, the stack's files ask for a writable mount of the project, but the tasks have the image's files.
+
+    A node knows only the revision that a task began with, and a deployment can name these paths without new tasks."""
     paths = project_paths(service.spec)
     running = (task for slot in slots for task in slot.current if task.status.state == TASK_STATE_RUNNING)
     tasks = [copy_of(task) for task in running if task.project_paths != paths]

@@ -1,4 +1,6 @@
-"""Judges the updates in a stack by what the visitors of its domains get. Pure. `manager.judge` gets the figures.
+"""Passes or fails the updates in a stack by the 5xx rates of its *sites*, the services that have domains.
+
+Pure. `manager.judge` fetches the response counts from the proxies.
 
 Callers with long-lived connections stay with the old tasks until those stop, so `judging` passes a bad backend before it has
 got a request. Therefore each update in a stack with traffic has a `SiteWatch`:
@@ -11,7 +13,7 @@ got a request. Therefore each update in a stack with traffic has a `SiteWatch`:
 
 Errors do not count while the stack recovers from a lost host or a planned restart (`recovery`).
 
-A rollback gets no verdict. But it hurries if most requests fail.
+A rollback gets no verdict. But if most requests fail, it skips its monitor periods (`UpdateStatus.hurries`).
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -44,7 +46,10 @@ type SiteTraffic = Mapping[float, Traffic]  # the responses of the last seconds,
 
 
 def may_need_look(service: Service) -> bool:
-    """A quick test of the service alone. It holds for each service that `windows_for` gives any windows."""
+    """Whether the service has an update or rollback that its stack's 5xx rates may affect.
+
+    This quick test reads only the service. It is true for each service for which `traffic_windows_for` returns any
+    windows."""
     is_under_way = service.update_status.state in (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_ROLLBACK_STARTED)
     has_site = bool(service.spec.routes) or STACK_LABEL in service.spec.labels
     is_delayed = service.waiting and bool(service.previous_revision_id)
@@ -52,12 +57,13 @@ def may_need_look(service: Service) -> bool:
 
 
 def sites_of(snapshot: Snapshot, service: Service) -> list[Service]:
-    """The routed services whose visitors may depend on the service."""
+    """The services with routes whose requests may depend on this service: those in its stack, or the service itself."""
     return [each for each in services_beside(snapshot, service) if each.spec.routes]
 
 
 def windows_for(snapshot: Snapshot, service: Service) -> Sequence[float]:
-    """The windows of the traffic that `judge_by_site` needs for the service. Empty if there is nothing to decide."""
+    """The lengths, in seconds, of the traffic windows that `judge_by_site` needs. Empty if there is nothing to
+    decide."""
     if not may_need_look(service) or not sites_of(snapshot, service):
         return ()
     if (watch := watch_of(service)) is not None:
@@ -68,9 +74,10 @@ def windows_for(snapshot: Snapshot, service: Service) -> Sequence[float]:
 
 
 def judge_by_site(snapshot: Snapshot, service: Service, traffic: SiteTraffic, now: float) -> Service | None:
-    """A copy of the service with a baseline, with a verdict, or with a rollback that hurries. None if nothing changes.
+    """Takes the next step in checking the service's update against the 5xx rates of its stack's domains.
 
-    `snapshot` may be newer than `traffic`. `now` is the wall-clock time."""
+    Returns a copy of the service that has a baseline, a verdict, or a rollback marked as urgent. None if nothing
+    changes. `snapshot` may be newer than `traffic`. `now` is the wall-clock time."""
     windows = windows_for(snapshot, service)
     if not windows or not all(window in traffic for window in windows):
         return None
@@ -98,7 +105,7 @@ def _rate(traffic: SiteTraffic, window: float, site_id: str) -> Rate:
 
 
 def _is_changing(snapshot: Snapshot, service: Service) -> bool:
-    """Whether an update replaces its tasks, or waits to do so."""
+    """Whether an update is replacing the service's tasks, or waits for a dependency to do so."""
     if service.waiting and not service.update_status.state:
         tasks = snapshot.tasks.of_service(service.id)
         return any(is_live(task) and task.revision_id != service.revision_id for task in tasks)
@@ -113,10 +120,10 @@ def _needs_baseline(snapshot: Snapshot, service: Service) -> bool:
 
 
 def _watched_sites(snapshot: Snapshot, service: Service) -> list[Service]:
-    """The sites that judge the service.
+    """The services with routes whose 5xx rates may fail this service's update.
 
-    If nothing else changes, its own domains are left to `judging`. That compares the new tasks with the old ones, so it can
-    tell a bad version from an outage that hits both."""
+    If nothing else in the stack changes, the service's own domains are left to `judging`. That module compares the new
+    tasks with the old ones, so it can tell a bad version from an outage that hits both."""
     is_alone = not any(_changes_with(snapshot, other, service) for other in services_beside(snapshot, service))
     return [site for site in sites_of(snapshot, service) if site.id != service.id or not is_alone]
 
@@ -134,7 +141,10 @@ def _has_run_for(snapshot: Snapshot, job: Service, service: Service) -> bool:
 def _find_baselines(
     snapshot: Snapshot, service: Service, traffic: SiteTraffic, now: float
 ) -> Iterator[types.SiteBaseline]:
-    """If a site fails now and then, its baseline is the worse of its rates. Errors of an earlier bad version do not count."""
+    """Yields the 5xx rate before the update for each watched site, unless it has an outage or hardly any requests.
+
+    If a site fails now and then, its baseline is the worse of its recent and long-term rates. Errors of an earlier bad
+    version are left out."""
     clean_for = now - _last_bad_version_at(snapshot, service)
     windows = [window for window in (JUDGED, MAX_WINDOW) if window <= clean_for] or [SUSTAINED]
     for site in _watched_sites(snapshot, service):
@@ -148,7 +158,9 @@ def _find_baselines(
 
 
 def _last_bad_version_at(snapshot: Snapshot, service: Service) -> float:
-    """When the stack's last task stopped whose revision has been replaced without having served. 0 if there is none."""
+    """The wall-clock time at which the stack's last task of a bad revision stopped. 0 if there is none.
+
+    A revision is bad if it was replaced before it had been deployed successfully."""
     stops = [0.0]
     for each in services_beside(snapshot, service):
         for revision in snapshot.revisions.of_service(each.id) if each.served_revisions else ():
@@ -163,7 +175,8 @@ def _last_bad_version_at(snapshot: Snapshot, service: Service) -> float:
 def _find_verdict(
     snapshot: Snapshot, service: Service, watch: types.SiteWatch, traffic: SiteTraffic, now: float
 ) -> types.Verdict | None:
-    """None while the watch goes on."""
+    """Passes or fails the update by comparing each site's 5xx rate with its baseline. None if it is too early to
+    say."""
     failure, is_suspect = "", False
     for baseline in watch.baselines:
         if (site := snapshot.services.get(baseline.service_id)) is None:
@@ -181,7 +194,7 @@ def _find_verdict(
 
 
 def _counted_rates(snapshot: Snapshot, service: Service, site: Service, traffic: SiteTraffic) -> dict[float, Rate]:
-    """The site's rate in each window.
+    """The 5xx rate of `site` in each time window, by the window's length in seconds.
 
     A migration may break the old version, and no rollback undoes it. So after a job, the site's old tasks do not count."""
     follows_job = any(_has_run_for(snapshot, job, service) for job in services_beside(snapshot, service))
@@ -194,14 +207,17 @@ def _counted_rates(snapshot: Snapshot, service: Service, site: Service, traffic:
 
 
 def _is_sustained(rates: Mapping[float, Rate], usual: Rate) -> bool:
-    """Whether each part of the last SUSTAINED seconds is bad. One of them may have had no request."""
+    """Whether the error rate exceeds `usual` in each part of the last SUSTAINED seconds. One part may have no
+    requests."""
     totals = [Rate(0, 0), *(rates[window] for window in WINDOWS if window <= SUSTAINED)]
     parts = [part for shorter, longer in pairwise(totals) if (part := longer.without(shorter)).requests]
     return len(parts) > 1 and all(part.exceeds(usual) for part in parts)
 
 
 def _may_be_cause(snapshot: Snapshot, service: Service) -> bool:
-    """Whether the update has reached any caller, and may take the blame."""
+    """Whether the update may have caused the errors: one of its new tasks must be serving.
+
+    A database may be unable to roll back, so its update is blamed only if all changing services are databases."""
     began = seconds_of(service.update_status.started_at)
     tasks = snapshot.tasks.of_service(service.id)
     if not any(is_serving(task) and seconds_of(task.meta.created_at) >= began for task in tasks):
@@ -214,7 +230,9 @@ def _may_be_cause(snapshot: Snapshot, service: Service) -> bool:
 
 
 def _may_hurry(snapshot: Snapshot, service: Service) -> bool:
-    """Whether the service returns to a revision that has served. The members of a quorum need their time to catch up."""
+    """Whether the service's rollback may be marked as urgent, because it returns to a revision that has worked before.
+
+    A quorum's rollback never is, because its members need time to catch up."""
     status = service.update_status
     if status.state != types.UPDATE_STATE_ROLLBACK_STARTED or status.hurries or forms_quorum(snapshot, service):
         return False
@@ -222,7 +240,7 @@ def _may_hurry(snapshot: Snapshot, service: Service) -> bool:
 
 
 def _most_requests_fail(snapshot: Snapshot, service: Service, traffic: SiteTraffic) -> bool:
-    """Looks at all domains of the stack together, and at the service's own."""
+    """Whether most recent requests get a 5xx response, on all domains of the stack together or on the service's own."""
 
     def summed(window: float, sites: Sequence[Service]) -> Rate:
         return Rate.of(*(part for site in sites for part in _responses(traffic, window, site.id).routes.values()))

@@ -124,7 +124,7 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
 
 
 def _take_over(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:
-    """Brings the newest task, whose node is in order, one step closer to having the slot alone."""
+    """Takes the next step towards making the newest task the slot's only one. Its node must be up and not draining."""
     newest = slot.newest
     if _would_lose_data(view, slot, older):
         plan.changes += [stop(newest)] if older else [stop(newest), _successor(view, slot, newest, older, 0)]
@@ -138,7 +138,8 @@ def _take_over(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, li
 
 
 def is_quiet(view: ServiceView, slot: Slot) -> bool:
-    """Whether there is nothing to do. This quick check covers nearly all slots."""
+    """Whether the slot has a single task that needs no restart or replacement. This quick check covers nearly all
+    slots."""
     newest = slot.newest
     return (
         len(slot.current) == 1
@@ -165,7 +166,7 @@ def _still_useful(view: ServiceView, slot: Slot, plan: _Plan) -> Iterator[Task]:
 
 
 def _would_lose_data(view: ServiceView, slot: Slot, older: list[Task]) -> bool:
-    """Whether the newest task has not taken over yet, and the old one has meanwhile written data that it would not find."""
+    """Whether the newest task has not taken over yet, and would miss data that the old task has written meanwhile."""
     newest = slot.newest
     is_placed = newest.status.state >= TASK_STATE_ASSIGNED
     is_apart = is_placed and any(each.data.node_id != newest.node_id for each in directories_of(view.snapshot, newest))
@@ -175,7 +176,8 @@ def _would_lose_data(view: ServiceView, slot: Slot, older: list[Task]) -> bool:
 
 
 def _is_abandoned(view: ServiceView, slot: Slot) -> bool:
-    """Whether the slot keeps its old task because the update is paused before the new one works."""
+    """Whether the slot's new task must stop and the old one stay, because the update paused before the new one
+    worked."""
     if not slot.older or not is_paused(view.service) or view.is_dirty(slot.newest) or not view.is_dirty(slot.older[-1]):
         return False
     newest = slot.newest
@@ -184,7 +186,9 @@ def _is_abandoned(view: ServiceView, slot: Slot) -> bool:
 
 
 def _is_judged_bad(view: ServiceView, task: Task) -> bool:
-    """Whether the task's 5xx responses have paused the update. A paused canary gets no share of the requests anyway."""
+    """Whether the task's 5xx responses have paused the update.
+
+    False for a canary's task, because a paused canary gets no share of the requests anyway."""
     is_bad = task.HasField("verdict") and bool(task.verdict.failure) and not task.canary
     return is_bad and view.service.update_status.state == UPDATE_STATE_PAUSED and not view.is_dirty(task)
 
@@ -221,7 +225,9 @@ def _restart(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, limi
 
 
 def _continued_pod(view: ServiceView, exited: Task) -> str:
-    """The `Task.pod_id` for the successor of an exited task. Each attempt of a job starts empty."""
+    """The `Task.pod_id` for the successor of an exited task, so that it keeps the pod's shared volumes.
+
+    Empty if nothing is shared, and for a job, because each attempt of a job starts with empty volumes."""
     mounts = (view.snapshot.revisions.get(exited.revision_id) or view.revision).spec.task.container.mounts
     shares = bool(exited.sidecars) or any(mount.volume.shared_as for mount in mounts)
     if not shares or is_job(view.service.spec):
@@ -331,7 +337,10 @@ def _may_run(view: ServiceView, task: Task) -> bool:
 
 
 def _prepared(view: ServiceView, slot: Slot, revision_id: str, order: UpdateOrder.ValueType) -> list[Change]:
-    """Creates a successor while the old task keeps serving."""
+    """Creates a successor while the old task keeps serving.
+
+    The successor starts at once if the order is start-first and two tasks may run together; otherwise it waits in
+    READY. Returns no change if the slot must first wait for its stopping tasks."""
     runs_once = view.runs_once or any(task.lease for task in slot.current)
     if order != UPDATE_ORDER_START_FIRST or runs_once or any(map(must_stop_first, view.sidecars)):
         return [view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)]
@@ -358,7 +367,9 @@ def _replace_successor(view: ServiceView, slot: Slot, revision_id: str) -> list[
 
 
 def _retry_state(view: ServiceView, slot: Slot, successor: Task) -> TaskState.ValueType:
-    """The desired state for another try: RUNNING with the order start-first, even if there was no room for both tasks."""
+    """The desired state of the task that replaces a failed or outdated `successor`.
+
+    It is RUNNING with the order start-first, even if the last attempt found no room for both tasks."""
     if view.why_stop_first(slot.key):
         return TASK_STATE_READY
     return TASK_STATE_RUNNING if successor.stop_first_reason else successor.desired_state
@@ -378,8 +389,9 @@ def begin_update(view: ServiceView, slot: Slot, order: UpdateOrder.ValueType) ->
 
 
 def _revision_for(view: ServiceView, old: Task) -> str:
-    """The revision of a replacement, or empty for the current one.
+    """The id of the revision for the task that replaces `old`. Empty means the service's current revision.
 
-    It keeps an old spec, so that restarts do not spread a paused update. Jobs have none."""
+    The replacement keeps an old spec, so that restarts do not spread a paused update. A job's tasks always get the
+    current spec."""
     is_old = view.has_old_spec(old) or bool(view.old_sidecars(old))
     return old.revision_id if is_old and not is_job(view.service.spec) else ""

@@ -1,7 +1,7 @@
 """Explains why a service is stalled: what keeps its newest tasks from running.
 
-Pure. The progress of commands, `service ps`, `status` and alerts use the same sentences. A step that usually takes a moment
-counts as a stall only after `SLOW` seconds.
+Pure. The progress of commands, `service ps`, `status` and alerts use the same sentences. A step that usually takes a
+moment is reported only after `SLOW` seconds.
 """
 
 from collections.abc import Sequence
@@ -108,7 +108,9 @@ def _reason(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) ->
 
 
 def _waits_for_lease(snapshot: Snapshot, ready: Task) -> str:
-    """Why a prepared task waits for its lease, if its own slot does not show that, or a node is lost."""
+    """Why a task in the state READY waits for another task's lease.
+
+    Empty if it does not, or if it only waits for the normal stop of its own predecessor."""
     old = awaited_predecessor(snapshot, ready) if ready.lease and ready.status.state == TASK_STATE_READY else None
     if old is None:
         return ""
@@ -140,7 +142,7 @@ def _slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float)
 
 
 def _waits_for(snapshot: Snapshot, ready: Task, slot: Sequence[Task], now: float) -> str:
-    """Why a prepared task has not been started."""
+    """Says which old task keeps a task in the state READY from starting. Empty if none does."""
     for other in slot:
         if other.id != ready.id and other.node_id and not is_ended(other):
             state = "to stop" if not is_wanted(other) else "to be replaced"

@@ -10,7 +10,9 @@ from orchestrator.core.store.states import is_ended
 
 
 def renew_limits(snapshot: Snapshot) -> Iterator[Change]:
-    """The allocator and the scheduler set those of new tasks."""
+    """Yields an update for each task whose team's limits have changed.
+
+    New tasks are left out, because the allocator and the scheduler set their limits."""
     for service in snapshot.services:
         of_service = limits_for(snapshot, service.spec.name)
         for task in snapshot.tasks.of_service(service.id):

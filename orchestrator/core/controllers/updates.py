@@ -11,7 +11,8 @@ The whole state of an update is in the store: in the service and its tasks. Thes
 An update is complete when no slot is dirty or in flight and the last monitor period is over. It does not wait for the delay
 after its last slot. A rollback is complete even if some slots are vacant (`disruption`), but not if all are.
 
-While the first new tasks of a worker are watched (`services.watching`), only slots that do not work get new tasks.
+The first new tasks of a background worker get a longer trial (`services.watching`). Meanwhile only unhealthy slots get
+new tasks.
 
 An update also fails if that of another service of its quorum fails before this one has replaced its members, or if the visitors
 of its stack get errors (`site_judging`), or if a release condition fires (`alert_judging`).
@@ -72,7 +73,7 @@ _IDLE = (UPDATE_STATE_UNSPECIFIED, UPDATE_STATE_COMPLETED, UPDATE_STATE_ROLLBACK
 
 @dataclass(frozen=True)
 class UpdateDecision(Decision):
-    """A decision that also names the slots that got a new task."""
+    """The changes of one round of an update, the slots that got a new task, and whether the update has just failed."""
 
     begun: frozenset[SlotKey] = frozenset()
     has_failed: bool = False
@@ -122,8 +123,10 @@ def _resume_rollback(view: ServiceView) -> UpdateDecision:
 
 
 def _changes_nodes(view: ServiceView) -> bool:
-    """Whether a global service has a new spec that may only choose other nodes. That is an update too, so that `kept_nodes`
-    can tell it from a later change of a node's labels."""
+    """Whether a global service has a new spec that may differ only in the nodes that it allows.
+
+    Such a change starts an update too, so that `nodes_keeping_old_tasks` can tell it from a later change of a node's
+    labels."""
     service = view.service
     if service.update_status.state or view.revision.number == 1 or not keeps_old_tasks(service):
         return False
@@ -133,7 +136,7 @@ def _changes_nodes(view: ServiceView) -> bool:
 
 
 def is_watched(view: ServiceView, slot: Slot) -> bool:
-    """Whether an update is under way and waits for the slot or counts it as failed."""
+    """Whether an update is under way, and is either waiting for the slot or has seen it fail."""
     if view.service.update_status.state not in IN_PROGRESS:
         return False
     found = _measure(view, view.service, config_of(view.service), [slot])
@@ -178,7 +181,7 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
 
 
 def _finish(view: ServiceView, service: Service, changes: list[Change]) -> UpdateDecision:
-    """Completes an update that has replaced all tasks, once the stack's domains and release conditions have judged it."""
+    """Completes an update that has replaced all tasks, once the stack's 5xx rates and alerts have passed it."""
     changed = copy_of(service)
     deadline = earliest([_await_sites(view, changed), await_verdict(view.snapshot, changed, view.now)])
     if deadline is None:
@@ -187,7 +190,9 @@ def _finish(view: ServiceView, service: Service, changes: list[Change]) -> Updat
 
 
 def _await_sites(view: ServiceView, service: Service) -> float | None:
-    """Advances the site watch of `service`, which must be a copy. Returns until when to wait, or None if it is over."""
+    """Advances the check of the stack's 5xx rates after an update. It changes `service`, which must be a copy.
+
+    Returns the wall-clock time until which to wait for the verdict, or None if the wait is over."""
     watch = watch_of(service)
     if watch is None or watch.HasField("verdict"):
         return None
@@ -198,9 +203,10 @@ def _await_sites(view: ServiceView, service: Service) -> float | None:
 
 
 def _chosen(view: ServiceView, candidates: list[Slot], progress: _UpdateState, most: int) -> list[Slot]:
-    """The candidates whose update begins now.
+    """The candidate slots whose update begins now, so that at most `most` slots are being updated.
 
-    Prepared slots may wait for those that do not serve, so they must leave room for them."""
+    A new task in READY may be waiting for a broken slot to serve again. So broken slots may begin even if such tasks
+    use up the limit."""
     room = most - progress.in_flight
     if progress.unplaced >= MAX_UNPLACED:
         return []
@@ -213,7 +219,9 @@ def _chosen(view: ServiceView, candidates: list[Slot], progress: _UpdateState, m
 
 
 def _for_majority(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
-    """The broken members that a majority needs. They go together, because one alone may never become healthy."""
+    """The broken members of a quorum that must be repaired to regain a majority.
+
+    They are updated together, because one alone may never become healthy."""
     broken = [slot for slot in dirty if not any(serves(view, task) for task in slot.current)]
     return broken[: max(0, majority_of(len(slots)) - (len(slots) - len(broken)))]
 
@@ -221,8 +229,8 @@ def _for_majority(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot
 def _next_slots(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
     """The outdated slots, in the order in which to update them.
 
-    Slots that do not work come first. An ordered service gives up a working one only while all others work, or in a rollback
-    are vacant."""
+    Slots that do not work come first. An ordered service replaces a healthy slot only while all others are healthy. A
+    rollback does not wait for slots that fit no node."""
     if not view.service.spec.ordered:
         return sorted(dirty, key=lambda slot: (is_healthy(slot.newest), slot.key))
     highest_first = sorted(dirty, key=lambda slot: -slot.newest.slot)
@@ -292,7 +300,8 @@ def _was_updated(view: ServiceState, slot: Slot) -> bool:
 
 
 def failures(view: ServiceState, slots: Sequence[Slot], total: int) -> str:
-    """What has failed in these slots, if the failure action applies to an update of `total` slots. Empty otherwise."""
+    """Describes the failed tasks in these slots, if they are enough to fail an update of `total` slots. Empty
+    otherwise."""
     return update_failure(view.service, _measure(view, view.service, config_of(view.service), slots).failed, total)
 
 

@@ -1,6 +1,8 @@
-"""Finds the waits that only a user can end: for a choice of contents, or for a removed node.
+"""Finds tasks whose wait only a user can end: by choosing among a volume's conflicting contents, or by giving up those
+of a removed node.
 
-A command does not sit these out. They are no failure, so no update or release rolls back for them.
+A command returns instead of waiting for such a task. The wait is not a failure, so no update or release rolls back for
+it.
 """
 
 from collections.abc import Iterable, Iterator

@@ -7,6 +7,9 @@
 * The leadership: an `Uplink` handles the sessions' reports. On the leader it decides and writes (`leader/`), on a
   follower it relays them to the leader (`relay/`).
 
+A node's *mirror* is the set of objects that its agent must hold. The *watermark* is the store index up to which all
+live nodes have applied the changes of endpoints.
+
 When the leadership changes, the dispatcher replaces the uplink and announces all sessions to the new one. The agents do
 not notice. A manager that misses its leader for two heartbeat periods ends its sessions. Its agents then find another
 manager before the leader would declare them down.
@@ -82,7 +85,7 @@ class Dispatcher:
         self._leadership_changed = asyncio.Event()
         self._leader_contact = LeaderContact()
         self._leader_beat = Pulse()
-        self.dismissed = False  # whether the leader accepts bundles said that this node is no longer a manager
+        self.dismissed = False  # whether the leader said that this node is no longer a manager
         self._period_from_leader: float | None = None
         self._watermark = 0
         self._watermark_moved = Pulse()
@@ -107,10 +110,10 @@ class Dispatcher:
         return (cluster.epoch if cluster is not None else 0, self._store.snapshot().index)
 
     def catch_up(self) -> int:
-        """Applies pending store events to the mirrors and returns the index of the last log entry.
+        """Applies pending store events to the nodes' assignments, and returns the index of the last log entry.
 
-        The index counts entries that changed nothing, too. Managers must agree on it, because an agent refuses state
-        that is older than what it has seen.
+        The index includes entries that changed nothing. Managers must agree on it, because an agent refuses state that
+        is older than what it has seen.
         """
         if self._watch is None:  # the loop that follows the store waits for its start
             return self.mirrors.index
@@ -250,9 +253,10 @@ class Dispatcher:
     # --------------------------------------------------------------------------------------------------- the leader's side
 
     def leader_alive(self, period: float | None = None) -> None:
-        """Notes that a leader is alive. `period` is the heartbeat period in seconds that it chose.
+        """Records that a leader is alive. `period` is the heartbeat period in seconds that it chose.
 
-        The contact counts only if this manager's replica is current, because agents act on the roles that it sends.
+        `has_leader` becomes true only if this manager's replica is current, because agents act on the node roles that
+        this manager sends them.
         """
         self.dismissed = False
         self._leader_beat.beat()
@@ -274,7 +278,10 @@ class Dispatcher:
         self.end_all(dispatcher.SESSION_END_REASON_NO_LEADER, NO_MANAGER)
 
     def acknowledge(self, sequences: dict[str, int]) -> None:
-        """Notifies these reporters that their statuses are committed."""
+        """Notifies agents that their task statuses are committed.
+
+        `sequences` has the number of each session's last committed batch of statuses.
+        """
         for reporter, sequence in sequences.items():
             if session := self._sessions.get(reporter.removeprefix("session/")):
                 session.outbox.acknowledge(sequence, urgent=not self._throttled)
@@ -299,7 +306,7 @@ class Dispatcher:
         await self._watermark_moved.wait_until(lambda: self._watermark >= index)
 
     def end_session(self, session_id: str, end: dispatcher.SessionEnd) -> None:
-        """Ends a session of this manager for the leader."""
+        """Ends a session of this manager at the leader's request."""
         session = self._sessions.get(session_id)
         if session is not None:
             session.outbox.end(end.reason, end.message)
@@ -389,7 +396,7 @@ class Dispatcher:
             self._enqueued.beat()
 
     async def _send(self) -> None:
-        """Releases the outboxes when the send queue allows it."""
+        """Lets the sessions send their queued messages, at the pace that the send queue sets."""
         while True:
             delay = self._queue.ready_at() - self.clock.monotonic()
             if delay > 0:
@@ -403,9 +410,10 @@ class Dispatcher:
                 await self._call_priority.yield_to_calls()
 
     async def _send_implicit_acks(self) -> None:
-        """Acknowledges for the sessions that changes of large services did not reach. The leader waits for them, too.
+        """Acknowledges changes of large services on behalf of the agents that did not get them.
 
-        This is idle while no task stops. An update of routes may then wait for the watermark until its deadline.
+        An agent with only a sample of a service's endpoints misses most changes, but the leader waits for every node.
+        This loop is idle while no task stops. An update of routes may then wait for the watermark until its deadline.
         """
         while True:
             await self._implicit_acks_due.wait()
@@ -454,7 +462,9 @@ class Dispatcher:
     async def _watch_leader(self) -> None:
         """Ends the sessions if this manager hears no leader for too long.
 
-        Raft pauses its own heartbeats in an idle swarm, so it must check the leader as soon as one of these is late."""
+        Raft pauses its own heartbeats in an idle swarm. So this loop asks Raft to check the leader as soon as a
+        heartbeat of the leader's dispatcher is late.
+        """
         is_on_time = False
         while True:
             leadership = self._leadership()
@@ -467,7 +477,7 @@ class Dispatcher:
                 self.check_leader()
 
     async def _follow_leadership(self) -> None:
-        """Runs one uplink at a time: the one for the current leadership."""
+        """Runs the uplink, which takes the sessions' reports to the leader. Replaces it if the leadership changes."""
         while True:
             self._leadership_changed.clear()
             leadership = self._leadership()

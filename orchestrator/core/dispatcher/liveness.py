@@ -1,7 +1,7 @@
 """Decides which nodes are alive, from the heartbeats that the leader receives.
 
 Each node sends one heartbeat per period, to the leader or to the manager that holds its session. A node that has been
-silent for `MISSED_PERIODS` periods is down. Silence counts only while the leader could have heard the node:
+silent for `MISSED_PERIODS` periods is down. These rules extend that timeout:
 
 * A new leader waits the full timeout before it declares a node down, plus a grace period in which nodes find another
   manager. The previous leader's own node gets no grace period, because its silence is expected.
@@ -9,7 +9,7 @@ silent for `MISSED_PERIODS` periods is down. Silence counts only while the leade
   heard again.
 * If the kernel of a silent node still accepts connections for its agent, the agent only gets too little CPU time.
   Its tasks keep running, so the node gets SLOW_FACTOR times the usual time. That does not hold for an agent that was refused.
-* If this process itself did not run for a while, that time does not count as silence.
+* If this process itself did not run for a while, that time is added to every deadline.
 * If many nodes are silent at once, the managers probably are the cause. Nodes whose agents are alive then get
   MASS_SILENCE_FACTOR times the usual time. The others get one more grace period, in which they may connect again.
 * If almost all nodes are silent, they are declared down together. So the controllers see that before they replace a task.
@@ -34,9 +34,9 @@ SLOW_FACTOR = 5
 # Between two keepalives to an agent. It leaves a manager that misses three, well before it is down as a slow node.
 KEEPALIVE_PERIODS = 3
 MASS_SILENCE_FACTOR = 50
-MASS_SILENCE_NODES = 10  # silent nodes, at least, that count as many
-SLOW_SHARE = 1 / 20  # of all nodes: so many whose agents are alive count as many
-LOST_SHARE = 1 / 3  # the same for the others
+MASS_SILENCE_NODES = 10  # a mass silence needs at least this many silent nodes
+SLOW_SHARE = 1 / 20  # it also needs this share of all nodes to be silent with live agents
+LOST_SHARE = 1 / 3  # or this share to be silent for any reason
 MAX_SPREAD = 1.5  # seconds by which the last heartbeats of nodes differ if they fall silent together
 TICK = 0.25  # seconds between two checks, unless all nodes are on time
 LEADER_BEAT = 1.0  # seconds between two heartbeats of the leader to a follower's relay
@@ -65,7 +65,7 @@ def relay_interval(period: float) -> float:
 
 @dataclass
 class Liveness:
-    """When the leader last heard each node."""
+    """Keeps a heartbeat deadline for each node on the leader, and finds the nodes that have missed it."""
 
     period: float
     started: float  # when this leader's term began
@@ -84,7 +84,10 @@ class Liveness:
         return MISSED_PERIODS * self.period
 
     def expect(self, node_ids: Iterable[str], *, suspects: Collection[str] = ()) -> None:
-        """Starts a leadership. `node_ids` are the nodes that the store shows as alive. `suspects` get no grace period."""
+        """Sets the first deadlines of a new leader. `node_ids` are the nodes that the store shows as alive.
+
+        The nodes in `suspects` get no grace period to reconnect.
+        """
         self._earliest = -math.inf
         for node_id in node_ids:
             grace = 0.0 if node_id in suspects else RECONNECT_GRACE
@@ -102,7 +105,10 @@ class Liveness:
         self._refused.discard(node_id)
 
     def refused(self, node_id: str) -> None:
-        """Records that the node's agent got no session. It is alive, but more time would not bring its heartbeats."""
+        """Records that the node's agent was refused a session.
+
+        The node then gets no extra time for being slow, because more time would not bring its heartbeats.
+        """
         if node_id in self._deadlines:
             self._refused.add(node_id)
 
@@ -160,9 +166,10 @@ class Liveness:
         return late + [node_id for node_id in self._broken if self._deadlines[node_id] > limit]
 
     def rest_until(self, then: float) -> bool:
-        """Skips the checks before `then`, if that delays no verdict. Returns whether it does.
+        """Lets the caller skip the checks before the time `then`, unless that could delay declaring a node down.
 
-        A probe of a silent node needs the last third of the timeout."""
+        Returns whether the caller may skip them. The last third of a node's timeout must remain for probing it.
+        """
         limit = then + self.timeout / MISSED_PERIODS
         if self._earliest < limit:
             self._earliest = min(self._deadlines.values(), default=math.inf)
@@ -209,7 +216,7 @@ class Liveness:
         return sorted(down)
 
 
-LEADERLESS_PERIODS = 2.0  # by which the leader's heartbeat may be late, before a manager counts as cut off
+LEADERLESS_PERIODS = 2.0  # by which the leader's heartbeat may be late, before a manager ends its sessions
 LEADERLESS_CHECKS = 2  # checks in each period
 
 
@@ -228,10 +235,10 @@ class LeaderContact:
         return now - self._heard <= LEADER_BEAT + LEADERLESS_PERIODS * period
 
     def check(self, now: float, period: float) -> bool:
-        """Does the same as `is_fresh`, but ignores time in which this process did not run.
+        """Whether the leader was heard recently, as `is_fresh`, but ignoring time in which this process did not run.
 
-        Call it after each heartbeat, and LEADERLESS_CHECKS times in each period while they are missing. If a call is late,
-        the process was paused and heard nothing.
+        Call it after each heartbeat, and LEADERLESS_CHECKS times in each period while they are missing. If a call is
+        late, the process was paused and heard nothing.
         """
         tick = period / LEADERLESS_CHECKS
         if self._checked is not None and now - self._checked > LATE_TICKS * tick:

@@ -1,4 +1,4 @@
-"""The dispatcher as part of the manager process: creates the hub, its gRPC services and its uplinks."""
+"""Creates the manager's `Dispatcher` (called `hub`), its gRPC services and its uplinks."""
 
 import random
 from collections.abc import Callable
@@ -46,7 +46,7 @@ class DispatcherService:
         rates: NodeRates | None = None,
         faults: Faults = STRICT,
     ) -> None:
-        """Creates the hub and its gRPC services. `probe` returns the probe of a node's agent."""
+        """Creates the `Dispatcher` and its gRPC services. `probe` returns the probe of a node's agent."""
         self._consensus = consensus
         self._transactions = transactions
         self._node_id = node_id
@@ -76,7 +76,7 @@ class DispatcherService:
         add_DispatcherRelayServicer_to_server(RelayServicer(self.hub, self._leading), server.server)
 
     def knows_nodes(self) -> bool:
-        """On the leader: whether each node has connected or is down. A follower only needs to hear its leader."""
+        """On the leader, whether each node has connected or is down. On a follower, whether it hears its leader."""
         if not self._consensus.leadership().is_leader:
             return self.hub.has_leader
         return self._leader is not None and self._leader.has_heard_all()

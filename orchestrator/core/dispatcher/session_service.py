@@ -45,17 +45,17 @@ HELLO_TIMEOUT = 10.0  # seconds in which an agent must send its hello
 LEADER_TIMEOUT = 2.0  # seconds that an agent waits here for a leader to be known
 CATCH_UP_TIMEOUT = 1.5  # seconds that an agent waits until this replica has caught up
 MAXIMUM_SESSIONS = 4_000
-MESSAGE_BYTES = 16 << 10  # bytes that count as one message
+MESSAGE_BYTES = 16 << 10  # the rate limit charges one more message for this many bytes
 STATUS_BATCH_LIMIT = 10_000  # status updates in one message
 STATUSES_PER_TURN = 500  # of the event loop: about 3 ms
 
 
 @dataclass(frozen=True)
 class NodeRates:
-    """What one node may do: the average per second, and the burst."""
+    """The rate limits for one node, each as (average per second, burst)."""
 
     sessions: tuple[float, float] = (1 / 2, 20)
-    messages: tuple[float, float] = (100, 1_000)  # a large message counts as several
+    messages: tuple[float, float] = (100, 1_000)  # a large message costs more; see MESSAGE_BYTES
 
 
 @dataclass(frozen=True)
@@ -272,7 +272,11 @@ class SessionServicer:
                 pass  # a message of a newer version
 
     async def _report(self, session: AgentSession, batch: dispatcher.StatusBatch) -> None:
-        """Queues a large batch in parts. Only the last one has the sequence number, so the agent repeats all until then."""
+        """Queues a batch of task statuses, in parts if it is large.
+
+        Only the last part carries the sequence number. So the agent repeats the whole batch unless all parts are
+        committed.
+        """
         if len(batch.updates) > STATUS_BATCH_LIMIT:
             raise InvalidArgument(f"a batch of statuses holds at most {STATUS_BATCH_LIMIT}")
         while len(batch.updates) > STATUSES_PER_TURN:

@@ -109,7 +109,7 @@ class RootAuthority:
 
     @classmethod
     def create(cls, cluster_id: str, now: float, name: x509.Name | None = None) -> RootAuthority:
-        """Creates a self-signed CA with an ECDSA P-256 key. `name` is its subject if it succeeds another CA."""
+        """Creates a self-signed CA with an ECDSA P-256 key. `name` is its subject if it replaces another CA."""
         key = ec.generate_private_key(ec.SECP256R1())
         name = name or x509.Name(
             [
@@ -130,7 +130,7 @@ class RootAuthority:
         return cls(cluster.id, ca.certificate_pem, ca.private_key_pem, ca.cross_signed_pem)
 
     def state(self) -> types_pb2.CertificateAuthorityState:
-        """The form in which the cluster object stores this CA."""
+        """This CA as the message that the cluster object stores."""
         return types_pb2.CertificateAuthorityState(
             certificate_pem=self.certificate_pem,
             private_key_pem=self._private_key_pem,
@@ -223,7 +223,7 @@ def begin_certificate(
     is_ca: bool,
     path_length: int | None = None,
 ) -> x509.CertificateBuilder:
-    """The fields that every certificate for a new key has."""
+    """A certificate builder with the fields that every certificate for a new key has."""
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
@@ -246,8 +246,9 @@ def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def join_token(ca_pem: bytes, secret: str) -> str:
-    """The join token for a secret. It contains the digest of the CA that all members trust. During a rotation, this is
-    the former CA."""
+    """The join token for a secret.
+
+    The token contains the digest of the CA that all members trust. During a rotation, this is the former CA."""
     return str(JoinToken(ca_digest(ders_of(ca_pem)[-1]), secret))
 
 

@@ -4,8 +4,8 @@ The list is part of the cluster object. So each manager refuses a revoked certif
 revocation. Expired certificates are removed from the list. Certificates of nodes are not listed, because nodes are
 checked by their membership (`revocation`).
 
-The first release kept no list. Its certificates are listed when they are used (`UnlistedCertificates`), and can be
-revoked before that by name or serial number.
+The first release of swarmctl kept no list. Its certificates are listed when they are used (`UnlistedCertificates`), and
+can be revoked before that by name or serial number.
 """
 
 import asyncio
@@ -95,7 +95,7 @@ def check_may_allow_snapshots(before: types_pb2.ClusterSpec, after: types_pb2.Cl
 
 
 class UnlistedCertificates:
-    """Lists the certificates of users that the first release issued, as soon as they are used."""
+    """Adds users' certificates from the first release of swarmctl to the cluster's list, as soon as they are used."""
 
     def __init__(self, store: Store, transactions: Transactions, *, clock: Clock) -> None:
         self._store = store
@@ -114,7 +114,7 @@ class UnlistedCertificates:
             self._noticed.set()
 
     async def run(self) -> None:
-        """Writes the list while this manager leads."""
+        """Commits the certificates that `notice` has collected. Runs while this manager leads."""
         if self._used:  # left by a run that failed
             self._noticed.set()
         while True:

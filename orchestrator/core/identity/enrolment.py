@@ -248,7 +248,7 @@ class CertificatesService(CertificatesServicer):
     async def _take_role(self, caller: Peer) -> types_pb2.NodeRole.ValueType:
         """The role for the node's next certificate. Records a promotion in the store.
 
-        A demoted manager stays a manager until it has left the log, and `manager.roles` then writes its new role.
+        A demoted manager stays a manager until it has left Raft, and `manager.roles` then writes its new role.
         Otherwise it would stop its manager process while it still counts for the quorum.
         """
 

@@ -59,7 +59,9 @@ def join_changes(
 
 
 def use_mesh_address(node: types_pb2.Node) -> None:
-    """Gives a node behind NAT its address in the mesh, whatever it has reported. So all calls to it take the mesh."""
+    """Replaces the reported address of a node behind NAT with its address in the WireGuard mesh.
+
+    So all calls to that node go through the mesh."""
     if node.behind_nat:
         node.description.address = address_in(HOSTS, node.number)
         node.description.ClearField("data_path_address")
@@ -88,7 +90,7 @@ def check_reachable(snapshot: Snapshot, hostname: str, address: str, *, flag: st
 
 
 def other_subnet_advice(network: types_pb2.Network) -> str:
-    """How to free the subnet of a network for hosts."""
+    """Advice for a user whose hosts have addresses inside the subnet of this network."""
     if network.spec.ingress or network.spec.name in (INGRESS_NETWORK, DEFAULT_NETWORK):
         return "initialize the swarm with a --default-addr-pool that the hosts' addresses are not in"
     return f'remove network "{network.spec.name}" first'
@@ -146,7 +148,7 @@ def new_node(
 
 
 def with_role(node: types_pb2.Node, role: types_pb2.NodeRole.ValueType) -> types_pb2.Node:
-    """A copy of the node as it is when it has a certificate for `role`."""
+    """A copy of the node with this role. A manager gets a cluster address, and a worker loses its `manager` field."""
     changed = copy_of(node)
     changed.role = role
     if role != types_pb2.NODE_ROLE_MANAGER:

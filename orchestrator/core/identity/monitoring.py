@@ -16,7 +16,7 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
 def set_monitoring(snapshot: Snapshot, *, enabled: bool, now: float) -> list[Change]:
-    """Creates or removes the keys, unless that is done already."""
+    """The changes that create or remove the keys of the monitoring port. Empty if nothing needs to change."""
     cluster = copy_of(require_cluster(snapshot))
     if cluster.HasField("monitoring") == enabled:
         return []

@@ -1,10 +1,10 @@
-"""Remembers which nodes the host names in the proxies' constraints mean. Pure.
+"""Remembers which nodes are meant by the host names in the placement constraints of the proxies. Pure.
 
-Proxies get the keys of all sites, and a host chooses its own name. So a name is looked up once: when its constraint is stored,
-or when an old swarm is migrated. After that, no node gains or loses anything by a new name.
+Proxies get the TLS keys of all sites, and a host chooses its own name. So a name is resolved only once: when its
+constraint is stored, or when an old swarm is migrated. After that, renaming a host changes nothing.
 
-A host that joins under the name has shown a token. It becomes the proxy if the name means no node, or as soon as an
-administrator has removed the nodes that it meant.
+A host that joins under such a name has shown a join token. It becomes the proxy if the name means no node. Otherwise it
+waits as a *successor*, until an administrator has removed the nodes that the name meant.
 
 Each function changes `cluster`, a copy that the caller's transaction writes.
 """
@@ -22,7 +22,9 @@ from orchestrator.core.store import Snapshot
 
 
 def remember_names(cluster: Cluster, nodes: Collection[Node]) -> list[NamedNodes]:
-    """Looks up the names of new constraints, and forgets those of removed ones. Returns the new entries."""
+    """Resolves the host names in new proxy constraints to node ids, and drops the entries of removed constraints.
+
+    Returns the new entries."""
     constraints = [each for each in map(parse_constraint, cluster.spec.proxy.constraints) if each.key == HOST_NAME]
     wanted = {each.normalized: each for each in constraints}
     for gone in [each for each in cluster.named_proxies if each.constraint not in wanted]:
@@ -48,7 +50,7 @@ def check_unambiguous(named: NamedNodes) -> None:
 
 
 def note_join(cluster: Cluster, snapshot: Snapshot, new: Node) -> None:
-    """Adds a node that joins to the entries for its name."""
+    """Adds a joining node to each entry of `cluster.named_proxies` whose constraint has its host name."""
     for named in cluster.named_proxies:
         if (constraint := parse_constraint(named.constraint)).has_value(new):
             (named.successor_ids if constraint.equal else named.node_ids).append(new.id)
@@ -61,7 +63,9 @@ def note_removal(cluster: Cluster, snapshot: Snapshot, node_id: str) -> None:
 
 
 def _hand_over(cluster: Cluster, find: Callable[[str], Node | None]) -> None:
-    """Drops the nodes that are gone. A name without a node goes to its successor, if there is only one."""
+    """Drops removed nodes from `cluster.named_proxies`.
+
+    If a name then means no node, and exactly one other host has joined under it, the name passes to that host."""
     for named in cluster.named_proxies:
         constraint = parse_constraint(named.constraint)
         ids = [id_ for id_ in named.node_ids if find(id_)]

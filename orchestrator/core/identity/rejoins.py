@@ -1,11 +1,14 @@
 """Decides whether a host whose certificate has expired gets its identity back. Pure.
 
-A current join token lets the host in. The old certificate only says what node it is, because a discarded disk has one too.
-The managers' token gives all rights anyway, so it needs no proof. The workers' token must not lead to the secrets of another
-node, so it needs that worker's newest key. No token gets the identity of a node that is alive.
+The host needs a current join token. The old certificate only says which node the host claims to be. It proves nothing,
+because a discarded disk has one too.
 
-A certificate that is not valid yet needs no token, only its key: a clock was ahead when it was signed, and TLS would accept it
-later anyway.
+The managers' token gives all rights anyway, so a host with it needs no further proof. The workers' token must not lead
+to the secrets of another node, so a host with it must also have that worker's newest key. No token gives the identity
+of a node that is alive.
+
+A host whose certificate is not valid yet needs no token, only the certificate's key. A clock was ahead when that
+certificate was signed, and TLS would accept it later anyway.
 """
 
 from collections.abc import Collection
@@ -31,9 +34,9 @@ def returning_node(
     live_managers: Collection[str],
     now: float,
 ) -> tuple[str, NodeRole.ValueType]:
-    """The id and the role for the new certificate. `live_managers` has the ids of the reachable members of Raft.
+    """Checks a host that rejoins with a token, and returns the node id and the role for its new certificate.
 
-    Raises Unauthenticated and PermissionDenied."""
+    `live_managers` has the ids of the reachable members of Raft. Raises Unauthenticated and PermissionDenied."""
     peer = peer_from_certificate(request.certificate_pem)
     node = snapshot.nodes.get(peer.name)
     if node is None or not peer.is_node:
@@ -61,7 +64,9 @@ def returning_node(
 
 
 def redated_node(snapshot: Snapshot, request: RejoinRequest, now: float) -> tuple[Peer, NodeRole.ValueType]:
-    """The old certificate and the new role of a node that rejoins without a token. Raises Unauthenticated."""
+    """Checks a node that rejoins without a token, because its certificate is not valid yet.
+
+    Returns the identity in the old certificate, and the role for the new one. Raises Unauthenticated."""
     peer, ca_pem = peer_from_certificate(request.certificate_pem), require_cluster(snapshot).ca.certificate_pem
     node = snapshot.nodes.get(peer.name)
     if (
@@ -74,7 +79,10 @@ def redated_node(snapshot: Snapshot, request: RejoinRequest, now: float) -> tupl
 
 
 def _has_session(node: Node, peer: Peer, now: float) -> bool:
-    """Whether the holder of this kind of certificate has one. After the whole swarm was off, all nodes are still ready."""
+    """Whether a process with this kind of certificate is connected to the managers as the node.
+
+    The node's state alone does not show that: after the whole swarm was off, all nodes are still marked as ready. So a
+    node whose newest certificate has expired has no session."""
     if peer.role is Role.MANAGER and node.manager.has_own_certificate:
         return False  # with autolock, the session is the agent's
     has_expired = 0 < seconds_of(node.description.certificate_expires_at) <= now

@@ -4,8 +4,8 @@ A node is a member as long as the store contains it. A follower's replica may no
 node is accepted for a short time after its certificate was issued. A removed node is never accepted: it stays on the
 list of revoked nodes until all its certificates have expired.
 
-A demoted manager counts as a worker. Its old certificate would otherwise still let it act for other nodes and take part
-in the log.
+A demoted manager gets only a worker's rights at once. Its old certificate would otherwise still let it act for other
+nodes and take part in the log.
 """
 
 from swarm.basics.clock import seconds_of
@@ -50,7 +50,7 @@ def is_demoted(snapshot: Snapshot, peer: Peer, now: float, *, leading: bool = Fa
     """Whether `peer` has a manager's certificate although its node is a worker.
 
     The peer is then treated as a worker, so that it can still renew its certificate. This also holds if the node was
-    promoted again: its agent may still stop the old manager, which must not return to the log before. The node
+    promoted again: its agent may still stop the old manager, which must not rejoin Raft before that. The node
     becomes a manager when its agent renews the certificate.
 
     A replica may not know a recent promotion yet, so new certificates are trusted for a while. The leader (`leading`)

@@ -74,8 +74,10 @@ def check_may_rotate(snapshot: Snapshot) -> None:
 
 
 def install(snapshot: Snapshot, cluster: types_pb2.Cluster, ca: types_pb2.CertificateAuthorityState) -> None:
-    """Begins a rotation. `cluster` must be a copy, because it is modified. Users do not delay a rotation: they verify the
-    new CA later, by its succession."""
+    """Begins a rotation to the CA `ca`. `cluster` must be a copy, because it is modified.
+
+    The rotation does not wait for users. Their clients verify the new CA later, with the cross-signed certificates in
+    `ca.successions`."""
     latest = types_pb2.Succession(
         former_pem=cluster.ca.certificate_pem,
         cross_signed_pem=ca.cross_signed_pem,
@@ -111,7 +113,7 @@ def step(snapshot: Snapshot, now: float, new_secret: Callable[[], str]) -> Decis
 
 @dataclass(eq=False)
 class RotationKeeper:
-    """Runs `step` on the leader."""
+    """Runs on the leader, and ends a rotation of the CA when no node needs the former CA any more."""
 
     store: Store
     transactions: Transactions

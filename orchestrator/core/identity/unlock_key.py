@@ -31,10 +31,9 @@ def parse(text: str) -> bytes:
 
 
 def renewed(cluster: types_pb2.Cluster, *, rotate: bool = False) -> types_pb2.Cluster:
-    """Sets the unlock key of `cluster` as its spec demands. `cluster` must be a copy, because it is modified.
+    """Creates the unlock key of `cluster` if autolock is on, and clears it if autolock is off.
 
-    `rotate` replaces an existing key.
-    """
+    `rotate` replaces an existing key. `cluster` must be a copy, because it is modified."""
     if not cluster.spec.autolock:
         cluster.unlock_key = b""
     elif rotate or not cluster.unlock_key:

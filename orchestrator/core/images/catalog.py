@@ -24,7 +24,7 @@ def table(snapshot: Snapshot) -> ImageTable:
 
 
 def takes_names(snapshot: Snapshot) -> bool:
-    """Whether names without a registry can mean the swarm's own images."""
+    """Whether names without a registry can mean the swarm's own images. They cannot if it has a default registry."""
     cluster = snapshot.cluster
     return cluster is not None and not cluster.spec.default_registry
 
@@ -53,9 +53,10 @@ def by_digest(snapshot: Snapshot, digest: str) -> Image | None:
 
 
 def in_repository(snapshot: Snapshot, reference: str, digest: str) -> Image | None:
-    """Like `by_digest`, but the image must have a name in the repository of `reference`, or be used under one.
+    """Like `by_digest`, but the image must belong to the repository of `reference`.
 
-    Teams get images only in this way, so knowing a digest gives them nothing."""
+    It does if it has a name in that repository, or if a revision or release uses it under such a name. Teams get images
+    only in this way, so knowing a digest gives them nothing."""
     images, repository = table(snapshot), repository_of(reference, "")
     for image in filter(None, (images.get(digest), *images.with_variant(digest))):
         if any(repository_of(name, "") == repository for name in all_names(snapshot, image)):
@@ -70,7 +71,7 @@ def index_document(snapshot: Snapshot, digest: str) -> bytes:
 
 
 def holders_of(snapshot: Snapshot, digest: str) -> list[Node]:
-    """The nodes that can send the image with this id now. For the digest of an index: any of its variants."""
+    """The nodes that can send the image with this id now. For an index: the nodes with any of its variants."""
     found = {node.id: node for variant in _variants(snapshot, digest) for node in live_holders(snapshot, variant)}
     return list(found.values())
 
@@ -101,17 +102,19 @@ def revisions_of(snapshot: Snapshot, image: Image) -> list[ServiceRevision]:
 
 
 def is_used(snapshot: Snapshot, image: Image) -> bool:
-    """Whether a revision or the release of a stack has the image."""
+    """Whether a service's revision or a stack's release uses the image."""
     return bool(revisions_of(snapshot, image)) or any(map(snapshot.releases.with_image, digests_of(image)))
 
 
 def derived_from(snapshot: Snapshot, base: Image) -> list[Image]:
-    """The images of revisions whose next build needs `base`. Builds find it by its name."""
+    """The images in use that were built from `base`, and whose next build needs it again.
+
+    Empty if `base` has no name, because builds find a base image by its name."""
     return [image for image in table(snapshot).built_from(base.id) if image.used] if base.names else []
 
 
 def services_of(snapshot: Snapshot, image: Image) -> list[Service]:
-    """The services that run the image or can roll back to it, by name."""
+    """The services that run the image or can roll back to it, sorted by name."""
     found = map(snapshot.services.get, {revision.service_id for revision in revisions_of(snapshot, image)})
     return sorted((each for each in found if each is not None and not each.removing), key=lambda each: each.spec.name)
 
@@ -147,7 +150,9 @@ def used_as(snapshot: Snapshot, image: Image) -> str:
 
 
 def kept_only_on(snapshot: Snapshot, node_ids: Set[str]) -> list[tuple[str, str]]:
-    """The name and the id of each image of which only these nodes keep a variant. Expendable images do not count."""
+    """The name and the id of each image that would lose the last copy of a platform without these nodes.
+
+    Expendable images, which are unused builds of deployments, are left out."""
     found = set()
     for image in (each for node_id in node_ids for each in table(snapshot).held_by(node_id) if not each.expendable):
         holders = ({each.node_id for each in variant.holders if each.confirmed} for variant in image.variants)
@@ -158,7 +163,7 @@ def kept_only_on(snapshot: Snapshot, node_ids: Set[str]) -> list[tuple[str, str]
 
 
 def all_names(snapshot: Snapshot, image: Image) -> list[str]:
-    """Its names, and those under which revisions and releases use it."""
+    """The image's own names, and the names under which revisions and releases use it."""
     return [*(each.name for each in image.names), *_references(snapshot, image)]
 
 

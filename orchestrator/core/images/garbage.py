@@ -1,10 +1,11 @@
-"""The limits of the garbage that deployments leave among the swarm's own images. Pure.
+"""Limits how many unused images and names the deployments leave among the swarm's own images. Pure.
 
-Expendable images lose their names beyond a limit in number and age; `holders` carries that out. An image that did not change
-gets a name from each deployment, and loses the oldest ones when it is next published (`publishing`).
+An image is *expendable* if only deployments named it, and nothing needs it any more. The oldest ones lose their names
+if there are too many, or if they are too old; `holders` makes that change. An image that did not change gets a name
+from each deployment, and loses the oldest names when it is next published (`publishing`).
 
-While the swarm delays its clean-up, garbage stays. It may fill only half of what the store allows, so that deployments
-keep working however long the delay lasts.
+After the upgrade that brings these limits, the swarm delays its clean-up, and the garbage stays. It may then fill only
+half of what the store allows, so that deployments keep working however long the delay lasts.
 """
 
 import math
@@ -28,7 +29,7 @@ class Garbage(NamedTuple):
 
 
 def beyond_limits(snapshot: Snapshot, now: float) -> Garbage:
-    """What exceeds the limits at the wall-clock time `now`, whether or not the swarm delays its clean-up."""
+    """The images and names that exceed the limits at the wall-clock time `now`, even if the clean-up is delayed."""
     images = _expendable_beyond(snapshot, KEPT_EXPENDABLE, EXPENDABLE_AGE, now)
     going = {image.id for image in images}
     staying = (image for image in catalog.table(snapshot) if image.id not in going)
@@ -43,12 +44,12 @@ def expired_images(snapshot: Snapshot, now: float) -> list[Image]:
 
 
 def expires_at(snapshot: Snapshot, image: Image) -> float | None:
-    """When an expendable image must go for its age. None while the swarm delays its clean-up."""
+    """When an expendable image becomes too old to keep. None while the swarm delays its clean-up."""
     return None if delays_cleanup(snapshot.cluster) else _expendable_since(image) + EXPENDABLE_AGE
 
 
 def surplus_names(snapshot: Snapshot, image: Image) -> set[str]:
-    """The names that the image must lose."""
+    """The oldest names that deployments gave the image, as far as they exceed the limit and no service uses them."""
     return _names_beyond(snapshot, image, MOST_NAMES if delays_cleanup(snapshot.cluster) else KEPT_NAMES)
 
 
@@ -64,6 +65,6 @@ def _expendable_since(image: Image) -> float:
 
 
 def _names_beyond(snapshot: Snapshot, image: Image, kept: int) -> set[str]:
-    """The oldest names from deployments that no service uses."""
+    """The names that deployments gave the image, except the newest `kept` ones and those that a service uses."""
     deployed = [each.name for each in image.names if each.HasField("last_build")]
     return {name for name in deployed[:-kept] if not catalog.users_of_name(snapshot, name)}

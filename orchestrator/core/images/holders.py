@@ -1,14 +1,15 @@
-"""Chooses the nodes that keep the swarm's own images, and removes the images that nothing names. Pure.
+"""Chooses the nodes that keep the swarm's own images, and removes the images that have neither a name nor a use. Pure.
 
-An image that is in use has `COPIES` holders, and so have its base images; one that only has a name has one. A new
-holder fetches the image and confirms it. A holder is released only when enough others have confirmed, so a lost, drained or
-full node keeps its copy until then.
+A node that keeps an image is its *holder*. An image that is in use has `COPIES` holders, and so have its base images.
+An unused image with a name has one holder. A new holder fetches the image and confirms that. A holder is released only
+when enough others have confirmed. So a lost, drained or full node keeps its copy until then.
 
-An image that only deployments named becomes expendable when nothing needs it any more. It keeps its names and its holder,
-but that removes it if its disk fills. Expendable images lose their names beyond the limits of `garbage`.
+An image becomes *expendable* if all its names came from deployments, and nothing needs it any more. It keeps its names
+and its holder, but the holder removes it if its disk fills. Expendable images lose their names if they exceed the
+limits in `garbage`.
 
-A node reports an image only if its copy has arrived or is missing (`ImageReport`), so descriptions stay small. A change of a
-node touches only the images that it holds, and those that lack holders.
+A node reports an image only if its copy has arrived or is missing (`ImageReport`), so nodes' descriptions stay small.
+After a change of a node, the leader checks only the images that it holds, and those that lack holders.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -58,7 +59,9 @@ CANDIDATES = 20  # of each kind, for one choice
 
 @dataclass
 class ImageHolders:
-    """The leader's memory of which images to look at. Notify it of every change (`touch`)."""
+    """Decides on the leader which nodes keep each image, and remembers which images it must check again.
+
+    Call `touch` for every change of the store."""
 
     _touched: set[str] | None = None  # None: all images
     _short: set[str] = field(default_factory=set)  # no further node could take them
@@ -122,7 +125,7 @@ def can_hold(node: Node | None) -> bool:
 
 
 def missing_holders(snapshot: Snapshot, image: Image, variant: ImageVariant) -> int:
-    """How many more nodes should keep the variant, and could."""
+    """How many more nodes should keep the variant, as far as the swarm has nodes that could."""
     if image.expendable or not (image.used or image.names):
         return 0
     able = list(islice(filter(can_hold, snapshot.nodes), _wanted(snapshot, image)))
@@ -145,7 +148,9 @@ class _Nodes:
         return self._some(chain(self._running(image), self.snapshot.nodes.managers()), without)
 
     def best(self, image: Image, without: Collection[str], zones: Collection[str]) -> Node | None:
-        """Prefers other zones, then nodes with tasks of the image, then those that hold few images."""
+        """The best further holder of the image, or None. The nodes in `without` are excluded.
+
+        It prefers nodes outside `zones`, then nodes with tasks of the image, then nodes that hold few images."""
         candidates = [*self._some(self._running(image), without), *self._some(iter(self._ranked), without)]
         best = min(candidates, key=lambda node: bool(zone_of(node)) and zone_of(node) in zones, default=None)
         for place, node in enumerate(self._ranked[: CANDIDATES + len(without)]):
@@ -201,7 +206,9 @@ def _expendable_at(snapshot: Snapshot, image: Image, *, was_needed: bool) -> flo
 
 
 def _reported(snapshot: Snapshot, variant: ImageVariant, now: float) -> Iterator[ImageHolder]:
-    """The holders that are still nodes, corrected by their reports. One that lost the image must fetch it again."""
+    """The variant's holders, updated from their nodes' reports, and without removed nodes.
+
+    A holder that has lost the image becomes unconfirmed, so that it fetches the image again."""
     for holder in variant.holders:
         if (node := snapshot.nodes.get(holder.node_id)) is not None:
             reports = node.description.images
@@ -215,7 +222,7 @@ def _reported(snapshot: Snapshot, variant: ImageVariant, now: float) -> Iterator
 
 
 def _arrange(nodes: _Nodes, image: Image, variant: ImageVariant, now: float) -> float | None:  # noqa: C901
-    """Adds and releases holders of the variant. Returns when to look again."""
+    """Adds and releases holders of the variant. Returns the wall-clock time of the next check, or None."""
     snapshot, wanted = nodes.snapshot, _wanted(nodes.snapshot, image)
     good = _good(snapshot, variant)[:wanted]
     if len(good) == wanted:
@@ -274,7 +281,7 @@ def _digests(obj: object) -> list[str]:
 
 
 def _traits(obj: object) -> object:
-    """What can change a decision about all images of a node."""
+    """The properties of a node that decide whether it can keep or send images. None for other objects."""
     if not isinstance(obj, Node):
         return None
     return can_hold(obj), catalog.can_send(obj), obj.role

@@ -32,7 +32,9 @@ def checked_names(snapshot: Snapshot, references: Sequence[str]) -> list[str]:
 
 
 def image_of(variants: Sequence[ImageVariant]) -> Image:
-    """An image without names. The same variants always give the same digest. Raises InvalidArgument."""
+    """Builds an `Image` without names from one variant for each platform. Raises InvalidArgument.
+
+    The same variants always give the same digest."""
     by_platform = {show_platform(variant.platform): variant for variant in variants}
     if len(by_platform) < len(variants):
         platforms = ", ".join(show_platform(variant.platform) for variant in variants)
@@ -60,9 +62,10 @@ def own_bases(snapshot: Snapshot, image_ids: Collection[str]) -> list[str]:
 def publish(
     snapshot: Snapshot, offered: Image, names: Collection[str], now: float, build: LastBuild | None = None
 ) -> list[Change]:
-    """Stores an image from `image_of`, whose holders are known to have it, and moves the names to it. It is the first change.
+    """The changes that store the image `offered`, and move the `names` to it from other images.
 
-    Raises ResourceExhausted."""
+    `offered` comes from `image_of`, and its holders must already have it. The first change writes this image. Raises
+    ResourceExhausted."""
     images = catalog.table(snapshot)
     stored = images.get(offered.id)
     if stored is None and len(images) >= MAX_IMAGES:
@@ -115,7 +118,7 @@ def publish_build(snapshot: Snapshot, offered: Image, names: Sequence[str], inpu
 
 
 def hiding_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
-    """Warns of new names that services use for an image from Docker Hub."""
+    """A warning for each new name that hides a Docker Hub image which services use."""
     warnings = []
     for name in names:
         containers = {

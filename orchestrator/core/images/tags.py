@@ -1,7 +1,8 @@
-"""Decides what follows from the digests that the tags of a stack's images have now. Pure.
+"""Decides what to do when a tag of a stack's image points to a new digest in its registry. Pure.
 
-A digest gets at most one release. If that fails, or the services no longer run the digest afterwards, it is never released
-again. Its age counts from when the leader first saw it, because publishers choose the dates in images.
+A digest gets at most one release. If that fails, or the services no longer run the digest afterwards, it is never
+released again. A digest's age counts from when the leader first saw it, because publishers choose the dates in images.
+
 A failed rehearsal has changed nothing, so `source sync` repeats it.
 """
 
@@ -23,7 +24,9 @@ _FAILURES = (stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_ROLLED_BACK)
 
 
 def followed(snapshot: Snapshot, spec: SourceSpec) -> dict[str, list[Service]]:
-    """The services by their images. Only a tag that was looked up in a registry can move."""
+    """The stack's services whose image tags the source polls, grouped by image.
+
+    Only tags that were resolved in a registry are polled, because no others can point to a new digest there."""
     chosen, found = {f"{spec.name}_{name}" for name in spec.images.services}, dict[str, list[Service]]()
     for service in snapshot.services:
         container = service.spec.task.container
@@ -35,7 +38,9 @@ def followed(snapshot: Snapshot, spec: SourceSpec) -> dict[str, list[Service]]:
 
 
 def is_same_on_nodes(snapshot: Snapshot, old: Mapping[str, str], new: Mapping[str, str]) -> bool:
-    """Whether two indexes differ only in architectures that no node has. Both have these by the digests of their manifests."""
+    """Whether two image indexes differ only in architectures that no node has.
+
+    `old` and `new` map the digest of each manifest to its architecture."""
     used = {node.description.architecture for node in snapshot.nodes}
     before, after = ({digest for digest in index if index[digest] in used} for index in (old, new))
     return bool(before) and before == after
@@ -81,9 +86,9 @@ def note_poll(
 
 
 def _copy_stage(image: FollowedImage, request: StackRequest, now: float) -> None:
-    """Gives a followed image the state of the request that has not released its digest.
+    """Sets the state of a polled image from the stack's request to release its digest, while that has made no release.
 
-    The image stays available if the request was superseded, or is due for a retry."""
+    The image stays AVAILABLE if the request was superseded, or is due for a retry."""
     is_due = request.HasField("retry_at") and seconds_of(request.retry_at) <= now
     if request.stage == StackRequest.STAGE_WAITING:
         image.state, image.error = FollowedImage.RELEASING, request.detail[:MAX_ERROR]

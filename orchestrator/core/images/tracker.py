@@ -6,8 +6,8 @@ known, a few nodes download the image from its registry and the others wait.
 Nothing here is stored. Nodes repeat their whole state in each request, so a new leader learns it within one period. A pull or
 a transfer is forgotten if its node stays silent.
 
-Workers may lie. So one node takes only one of the pulls and only some of a holder's uploads, and its complaint about a
-holder excludes that holder only for itself.
+Workers may send false reports. So one node can occupy only one of the pulls, and only some of a holder's uploads. If a
+node reports that a holder has failed, only that node stops using the holder.
 """
 
 import math
@@ -68,7 +68,8 @@ def period_for(nodes: int) -> float:
 class Tracker:
     """Knows which nodes have or fetch each image, and advises them on sources.
 
-    `can_send` says whether the node with this id is ready and can send images. The leadership `began` then."""
+    `can_send` says whether the node with this id is ready and can send images. `began` is when this manager became the
+    leader."""
 
     def __init__(self, can_send: Callable[[str], bool], began: float = -math.inf) -> None:
         self._began = began
@@ -91,7 +92,9 @@ class Tracker:
             del self._images[key]
 
     def advise(self, key: Key, node_id: str, request: Request, now: float, *, period: float, own: bool) -> Advice:
-        """Records the node's state and returns its next step. `own` images are in no registry."""
+        """Records the node's state, and returns where it should get the image next.
+
+        `own` is set for the swarm's own images, which are in no registry."""
         image, until = self._image(key, now), now + SILENT_PERIODS * period
         self._record(key, node_id, request, now, until)
         if request.outcome or request.peer_id:
@@ -148,7 +151,7 @@ class Tracker:
         pull.stalled_since = min(pull.stalled_since, now) if request.pull == Request.PULL_STALLED else math.inf
 
     def _least_busy(self, image: _Image, holders: Iterable[str], receiver: str, now: float) -> str:
-        """The least busy of the holders, or "" if none can take another upload."""
+        """The holder with the fewest complaints, and then the fewest uploads. Empty if none can take another upload."""
         best, best_rank = "", (math.inf, math.inf)
         for holder in holders:
             receivers = [each for (each, _), until in self._uploads.get(holder, {}).items() if now < until]

@@ -1,8 +1,8 @@
 """Decides which images a node may fetch from other nodes, and which nodes probably have an image. Pure.
 
-A relayed pull or build opens all of the swarm's own images to its node. Only the node parses the Dockerfile, so the manager
-does not know which ones it needs. An administrator who builds on a worker already trusts it with the sources and the
-build's secrets.
+While a manager relays a user's pull or build to a node, that node may fetch all of the swarm's own images. Only the
+node parses the Dockerfile, so the manager does not know which ones it needs. An administrator who builds on a worker
+already trusts it with the sources and the build's secrets.
 """
 
 from collections.abc import Iterable, Iterator
@@ -24,9 +24,10 @@ from orchestrator.core.store import Snapshot
 
 
 def may_have(snapshot: Snapshot, node: Node, digest: str, *, permitted: bool) -> bool:
-    """Whether the node may fetch the image: it may have those of its tasks, and those that it was chosen to keep.
+    """Whether the node may fetch the image. It may fetch the images of its tasks, and those that it must keep.
 
-    A manager may have all of the swarm's own images. So may a `permitted` worker, which works for an administrator."""
+    A manager may fetch all of the swarm's own images. So may a `permitted` worker, which pulls or builds for an
+    administrator."""
     if catalog.by_digest(snapshot, digest) is not None and (permitted or node.role == NODE_ROLE_MANAGER):
         return True
     return catalog.may_fetch(snapshot, node.id, digest) or any(True for _ in _tasks_with(snapshot, node, digest))
@@ -46,12 +47,14 @@ def likely_holders(snapshot: Snapshot, node: Node, digest: str, service_ids: Ite
 
 
 def is_alike(one: Node, other: Node) -> bool:
-    """Whether both nodes choose the same entry of an index."""
+    """Whether both nodes have the same architecture, so that they choose the same entry of an image index."""
     return one.description.architecture == other.description.architecture
 
 
 def variant_for(snapshot: Snapshot, node: Node, digest: str) -> ImageVariant | None:
-    """What the node gets for this digest of one of the swarm's own images. None if it is an index without its platform."""
+    """The platform variant that the node gets for this digest of one of the swarm's own images.
+
+    None if the image is unknown, or if the node can run none of its platforms."""
     image = catalog.by_digest(snapshot, digest)
     variants = list(image.variants) if image is not None else []
     native = architecture_of(node.description.architecture)
@@ -62,7 +65,7 @@ def variant_for(snapshot: Snapshot, node: Node, digest: str) -> ImageVariant | N
 
 
 def with_indexes(snapshot: Snapshot, digest: str) -> set[str]:
-    """The digest, and those of the swarm's indexes that list it."""
+    """The digest, and the digests of the swarm's multi-platform images that contain it."""
     return {digest, *(image.id for image in catalog.table(snapshot).with_variant(digest))}
 
 

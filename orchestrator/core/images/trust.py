@@ -1,6 +1,7 @@
 """Decides from the stored verifications whether an image may start to run. Pure, so it needs no registry.
 
-A rule applies to the images that a change adds to a service or plugin. What runs already may scale and fail over.
+A trust rule applies only to the images that a change adds to a service or plugin. Services may still scale and fail
+over with the images that they run already.
 """
 
 from collections.abc import Iterable, Iterator
@@ -40,12 +41,12 @@ def rule_of(snapshot: Snapshot, image: str) -> TrustRuleSpec | None:
 
 
 def id_of(snapshot: Snapshot, use: ImageUse) -> str:
-    """The id of its `VerifiedImage`."""
+    """The id of the `VerifiedImage` that stores the verification of this image: REPOSITORY@DIGEST."""
     return f"{repository_of(use.image, default_registry(snapshot))}@{use.digest}"
 
 
 def violations(snapshot: Snapshot, uses: Iterable[ImageUse]) -> Iterator[tuple[ImageUse, TrustRuleSpec, Verification]]:
-    """The images that are not known to satisfy their rule."""
+    """The images that have no stored verification that satisfies their trust rule, each with rule and verification."""
     if not has_rules(snapshot):
         return
     for use in dict.fromkeys(uses):
@@ -73,7 +74,10 @@ def uses_of(task: TaskSpec, service_id: str) -> list[ImageUse]:
 
 
 def added_to(service: Service | None, task: TaskSpec) -> list[ImageUse]:
-    """The images of `task` that are new to the service. A tag without a digest may mean another image at each update."""
+    """The images of `task` that the service does not use yet.
+
+    If the task spec changes, an image without a digest is always returned, because its tag may mean another image
+    now."""
     service = service or Service()
     if task == service.spec.task:
         return []
@@ -82,7 +86,7 @@ def added_to(service: Service | None, task: TaskSpec) -> list[ImageUse]:
 
 
 def added_by_specs(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> list[ImageUse]:
-    """Like `added_to`, for the services with the names of these specs."""
+    """The images that these specs would add to the stored services with the same names."""
     stored = {each.spec.name: each for each in snapshot.services if not each.removing}
     return [use for spec in specs for use in added_to(stored.get(spec.name), spec.task)]
 
@@ -105,7 +109,7 @@ def _of_plugin(plugin: Plugin) -> ImageUse:
 
 
 def running(snapshot: Snapshot) -> Iterator[tuple[str, str, list[ImageUse]]]:
-    """Kind, name and images of everything that runs."""
+    """Yields the kind, the name and the images of each service and of each enabled plugin."""
     for service in snapshot.services:
         if not service.removing:
             revisions = {task.revision_id for task in snapshot.tasks.of_service(service.id) if is_live(task)}

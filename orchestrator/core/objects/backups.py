@@ -1,4 +1,4 @@
-"""Checks the plans of backups against the swarm's secrets, and takes requests for backups outside the schedule."""
+"""Checks backup plans against the swarm's secrets, and handles requests for backups outside the schedule."""
 
 from itertools import chain
 from shlex import quote
@@ -27,7 +27,7 @@ def check_secret(snapshot: Snapshot, plan: types.BackupPlan) -> None:
 
 
 def _user_of(snapshot: Snapshot, secret: str) -> Subject | None:
-    """One whose backups need the secret. A pattern counts as a volume."""
+    """A volume, a pattern or the swarm itself whose backups need the secret. A pattern is returned as a `Volume`."""
     patterns = (types.Volume(spec=each.spec) for each in snapshot.table(kinds.VOLUME_PATTERN))
     return next((each for each in chain(patterns, subjects(snapshot)) if each.spec.backups.secret == secret), None)
 
@@ -93,7 +93,7 @@ def backed_up(snapshot: Snapshot, name: str) -> types.Volume:
 
 
 def request_backup(snapshot: Snapshot, name: str) -> list[Change]:
-    """Makes a backup due. Raises FailedPrecondition."""
+    """The change that asks for a backup of the volume now. Raises FailedPrecondition."""
     changed = copy_of(backed_up(snapshot, name))
     if is_on_standby(snapshot.cluster) or is_lost(snapshot, changed) or changed.home.conflict:
         raise FailedPrecondition(f'volume "{name}" cannot be backed up: {obstacle(snapshot, changed)}')
@@ -102,7 +102,7 @@ def request_backup(snapshot: Snapshot, name: str) -> list[Change]:
 
 
 def rewound(snapshot: Snapshot, name: str, rewind: types.Rewind) -> list[Change]:
-    """Records that the volume has gone back to a backup. Raises FailedPrecondition."""
+    """The change that records that the volume was restored from a backup. Raises FailedPrecondition."""
     changed = copy_of(backed_up(snapshot, name))
     changed.rewind.CopyFrom(rewind)
     if node := snapshot.nodes.get(changed.home.node_id):  # it has read the repository, so that has not stayed behind

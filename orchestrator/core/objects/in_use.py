@@ -35,7 +35,8 @@ def check_unused(snapshot: Snapshot, what: str, uses: Uses) -> None:
 def check_removable(snapshot: Snapshot, what: str, uses: Uses, stack: str = "") -> None:
     """Raises InUse if a service uses the object, or an unfinished update or release may return to a spec that uses it.
 
-    `stack` owns the object. Its releases can create it again, so they need not keep it, and may prune it at any time."""
+    `stack` is the stack that owns the object. Its own releases do not prevent the removal, because they can create the
+    object again. While one of them prunes, neither do the unfinished updates of its services."""
     check_unused(snapshot, what, uses)
     is_pruned = any(release.pruning for release in snapshot.releases.named(stack))
     for service in snapshot.services:
@@ -56,7 +57,7 @@ def check_removable(snapshot: Snapshot, what: str, uses: Uses, stack: str = "") 
 
 
 def closed_rollbacks(snapshot: Snapshot, what: str, uses: Uses) -> Iterator[str]:
-    """Warnings for an object that is removed, although the next rollback of a service would need it."""
+    """Yields a warning if the next rollback of a service would need the object that is being removed."""
     previous = ((each.spec.name, snapshot.revisions.get(each.previous_revision_id)) for each in snapshot.services)
     if names := sorted(name for name, revision in previous if revision and uses(revision.spec)):
         yield f"without {what}, no rollback can return {some_of(names, MAX_NAMED)} to the previous version"
@@ -65,7 +66,7 @@ def closed_rollbacks(snapshot: Snapshot, what: str, uses: Uses) -> Iterator[str]
 def _is_updating(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the service has an unfinished update, even one that the controllers have not begun.
 
-    The interim spec of a handover is meant to free its networks."""
+    False for a job, and for the interim spec that `stack deploy` gives a service in order to free its networks."""
     state = service.update_status.state
     if is_job(service.spec) or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
         return False
@@ -80,7 +81,7 @@ def _is_updating(snapshot: Snapshot, service: types.Service) -> bool:
 def _specs_of(snapshot: Snapshot, release: Release) -> Iterator[types.ServiceSpec]:
     """The service specs of the release, and of the last release that served before it.
 
-    They name objects, and may lack their ids."""
+    These specs refer to objects by name, and may lack the ids."""
     earlier = [each for each in snapshot.releases.of_stack(release.stack) if each.number < release.number]
     for each in (release, *list(filter(has_ever_served, earlier))[-1:]):
         yield from each.contents.services

@@ -36,9 +36,10 @@ def check_room(snapshot: Snapshot, _spec: Any) -> None:
 def with_service_login(
     snapshot: Snapshot, changes: list[Change], service_id: str, login: types_pb2.LoginSpec
 ) -> list[Change]:
-    """Adds to `changes` that a service gets its own login. It replaces the one for the same registry.
+    """Returns `changes` with one more, which stores a registry login for the service.
 
-    The login belongs to no revision: a new one replaces no task, and a rollback finds those of earlier registries."""
+    The login replaces the service's earlier one for the same registry. It belongs to no revision. So a new login
+    replaces no task, and a rollback still finds the logins of earlier registries."""
     service_id = service_id or next(
         change.object.id
         for change in changes

@@ -84,7 +84,7 @@ def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: boo
 
 
 class _StillLeaving(InUse):
-    """Only tasks on live nodes keep the network from being removed."""
+    """The network cannot be removed yet, only because stopping tasks on live nodes are still attached to it."""
 
 
 def _check_left(snapshot: Snapshot, network: types_pb2.Network) -> None:

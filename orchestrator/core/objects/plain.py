@@ -168,9 +168,10 @@ def update_object(
 def update_on_request(
     snapshot: Snapshot, kind: Kind[Any], request: control_pb2.UpdateObjectRequest, *, ids: IdSource
 ) -> list[Change]:
-    """The changes that update an object for a user.
+    """The changes for a user's request to update an object.
 
-    A secret's new content must suit the services as they are. A release may change them too, so it checks them instead."""
+    Unlike `update_object`, it also checks that a secret's new content suits the current services. A release may change
+    the services too, so it does that check itself."""
     changes = update_object(snapshot, kind, request, ids=ids)
     for change in changes:
         if isinstance(change, Create) and isinstance(change.object, Secret):
@@ -204,9 +205,10 @@ def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]
 
 
 def remove_on_request(snapshot: Snapshot, kind: Kind[Any], obj: Any, *, force: bool) -> list[Change]:
-    """The changes that remove an object for a user.
+    """The changes for a user's request to remove an object.
 
-    Without `force`, a provider's user is only locked out, or a login would create it again."""
+    Without `force`, a user from an identity provider is only locked out. After a removal, the next login would create
+    that user again."""
     if isinstance(obj, User) and obj.HasField("account") and not force:
         return lock_out(snapshot, obj)
     return remove_object(snapshot, kind, obj)

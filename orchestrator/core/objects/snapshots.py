@@ -1,6 +1,7 @@
-"""The snapshots of a stack's volumes before a one-way release: when they are due, and which nodes take them. Pure.
+"""Decides when a stack's volumes need snapshots before an irreversible (one-way) release, and on which nodes. Pure.
 
-A release asks for them when nothing else keeps it from writing. `backups.release_snapshots` takes them, or ends the release.
+A release asks for the snapshots as its last step before it changes the services. `backups.release_snapshots` takes
+them, or ends the release.
 """
 
 from collections.abc import Iterator
@@ -67,7 +68,7 @@ def plan_snapshots(snapshot: Snapshot, release: Release) -> SnapshotPlan:
 
 
 def _written(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[tuple[str, bool]]:
-    """The names of the volumes, with their placeholders filled in, and whether each is local."""
+    """The names of the volumes that the service writes to, with placeholders filled in, and whether each is local."""
     tasks = [task for service in snapshot.services.named(spec.name) for task in snapshot.tasks.of_service(service.id)]
     values = [values_of(task, spec, node.description) for task in tasks if (node := snapshot.nodes.get(task.node_id))]
     for mount in volume_mounts(spec.task):
@@ -79,7 +80,9 @@ def _written(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[tuple[str,
 
 
 def _nodes_with(snapshot: Snapshot, volume: str) -> list[types.Node]:
-    """The nodes whose files of the volume count. A node may run a task before it has reported the volume."""
+    """The nodes that have the current files of the volume, or run a task that uses it.
+
+    A node may run a task before it has reported the volume."""
     reporting = {node.id for node in snapshot.nodes.with_volume(volume)}
     ids = {node.id for node in holders_of(snapshot, volume)} & reporting
     for (node_id, name), tasks in tasks_using(snapshot).items():

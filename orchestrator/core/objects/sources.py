@@ -1,4 +1,4 @@
-"""The checks of sources that need the state of the swarm."""
+"""Checks a source against the state of the swarm. A source is the repository and images that a stack follows."""
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
 from swarm.v1.sources_pb2 import Source, SourceSpec

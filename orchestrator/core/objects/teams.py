@@ -1,6 +1,7 @@
-"""Checks that a team's prefixes give it no image that other services pull from Docker Hub.
+"""Checks that a team's prefixes do not cover the name of an image that other services pull from Docker Hub.
 
-The members could publish an image of that name, which would hide Docker Hub's at the next deployment of those services.
+Otherwise the members could publish an image of that name. It would replace Docker Hub's image at the next deployment of
+those services.
 """
 
 from swarm.basics.errors import InUse

@@ -1,8 +1,8 @@
-"""Declarations of volumes.
+"""Checks new, changed and removed declarations of volumes. A declaration stores a volume's options on the managers.
 
-A mount may use a volume that was never declared. `Mount.declared` refers to the declaration that existed when the service was
-created, or its tasks last changed. A later declaration would give the next tasks other storage if it or the mount has options.
-So that is refused while a service uses the name.
+A mount may use a volume that was never declared. `Mount.declared` refers to the declaration that existed when the
+service was created, or when its tasks last changed. If a later declaration or the mount has options, the next tasks
+would get other storage. So that declaration is refused while a service uses the name.
 """
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
@@ -22,7 +22,7 @@ MAX_PATTERNS = 100  # the leader compares each volume with all of them
 
 
 def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
-    """Checks a new declaration. A volume that a service uses already keeps its driver and options.
+    """Checks a new declaration. It must not change the driver or options of a volume that a service uses already.
 
     Raises SwarmError."""
     if not is_volume_name(spec.name):
@@ -41,7 +41,9 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
 
 
 def check_new_pattern(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
-    """Checks that the swarm can take this pattern of volumes, and that it has an effect. Raises SwarmError."""
+    """Checks that a new volume pattern asks for copies or backups, and that the swarm has room for it.
+
+    Raises SwarmError."""
     if not (spec.copies.count or spec.backups.target):
         raise InvalidArgument(f'the pattern "{spec.name}" would give its volumes nothing; add --copies or --backup-to')
     if len(snapshot.table(kinds.VOLUME_PATTERN)) >= MAX_PATTERNS:
@@ -59,13 +61,17 @@ def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpe
 
 
 def check_removal(snapshot: Snapshot, volume: types.Volume) -> None:
-    """Raises InUse if a service uses a volume with a primary node, also if it was created before the declaration."""
+    """Raises InUse if the volume has a primary node and a service mounts it.
+
+    That includes services that were created before the volume was declared."""
     if has_primary(volume):
         check_unused(snapshot, f'volume "{volume.spec.name}"', lambda user: mounts_volume(user.task, volume.spec.name))
 
 
 def check_one_primary(snapshot: Snapshot, name: str) -> None:
-    """Raises FailedPrecondition if several nodes have different contents of a volume that is to get a primary node."""
+    """Raises FailedPrecondition if several nodes have their own data under this volume name.
+
+    Copies and backups need a single primary node."""
     primaries = {
         node_id
         for service in snapshot.services

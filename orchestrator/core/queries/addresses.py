@@ -6,6 +6,8 @@ from swarm.v1.types_pb2 import HostProblem, Node
 
 
 def lost_address(node: Node) -> HostProblem | None:
-    """The report of a connected node that its host no longer has its address. That explains all its closed paths."""
+    """A connected node's report that its host no longer has the node's address, or None.
+
+    This problem explains why other nodes cannot reach the node."""
     reported = node.description.problems if takes_calls(node) else ()
     return next((each for each in reported if each.kind == ADDRESS_LOST), None)

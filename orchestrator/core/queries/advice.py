@@ -1,4 +1,4 @@
-"""What `swarm.text.advice` needs to know from the store."""
+"""Looks up the facts for advice to users (`swarm.text.advice`): where settings come from, and how to name nodes."""
 
 from collections.abc import Iterable, Mapping
 
@@ -12,7 +12,7 @@ from orchestrator.core.store.tables import node_name
 
 
 def origin_of(snapshot: Snapshot, labels: Mapping[str, str]) -> Origin:
-    """Where the settings of the object with these labels come from."""
+    """The stack of the object with these labels, and whether that stack is deployed from a Git repository."""
     stack = labels.get(STACK_LABEL, "")
     source = snapshot.table(kinds.SOURCE).by_name(stack)
     if source is None or not source.spec.url:
@@ -27,12 +27,14 @@ def reference(snapshot: Snapshot, node: Node) -> str:
 
 
 def references(snapshot: Snapshot, node_ids: Iterable[str]) -> str:
-    """The nodes as a list, for a sentence of advice. Removed ones have only their ids."""
+    """The names of the nodes as a list for a sentence of advice. A removed node appears with its id."""
     return some_of(sorted(reference(snapshot, snapshot.nodes.get(id_) or Node(id=id_)) for id_ in node_ids))
 
 
 def reported_advice(snapshot: Snapshot, node: Node, advice: str) -> str:
-    """Advice that a node has written. A worker's becomes a quotation, unless the managers know its very words."""
+    """The advice that a node has reported, as users may see it.
+
+    Workers are not trusted, so their advice is shown as a quotation, unless it is one of the known standard texts."""
     if node.role == NODE_ROLE_MANAGER or advice in ("", FREE_SPACE, SHORTEN):
         return advice
     return f"node {reference(snapshot, node)} advises: {quotation(advice)}"

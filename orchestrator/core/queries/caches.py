@@ -1,7 +1,7 @@
-"""Finds the named volumes that their paths mark as caches. Pure.
+"""Finds the named volumes that are caches because of the paths at which they are mounted. Pure.
 
-Tasks do not wait for a cache, so they spread and fail over. Only the managers know this rule, so nodes keep the files of a
-cache. `roles.is_cache_volume` has the whole rule, because the volume of a database is no cache.
+Tasks do not wait for a cache, so they spread and fail over. Only the managers know this rule, so nodes keep the files
+of a cache. `roles.is_cache_volume` has the whole rule: it adds that the volume of a database is never a cache.
 """
 
 import re
@@ -16,9 +16,11 @@ from orchestrator.core.store import Snapshot
 
 
 def find_cache_user(snapshot: Snapshot, name: str) -> Service | None:
-    """The volume's only user, if that mounts it only as a cache, and nothing declares that its files matter.
+    """The service that uses the volume as a cache, or None. `name` may have placeholders.
 
-    `name` may have placeholders. A command of `service run` is no further user."""
+    That service must be the only one that mounts the volume, apart from the commands of `service run`. All its mounts
+    of it must be writable and at a cache's path. The volume must be a plain local directory, with neither a single
+    writer nor a primary node."""
     if not snapshot.services.may_mount_as_cache(name):
         return None
     found = list(_mounts_of(snapshot, name))

@@ -1,9 +1,11 @@
-"""Says what a slot claims of a node between two of its tasks. Pure.
+"""Says which resources and host ports a slot keeps on a node between two of its tasks. That is its *claim*. Pure.
 
-A task holds its reservations and host ports until it exits. Its slot then claims them for the next task, so that a task that
-waits for the same room does not get it. While the exited task awaits its restart, the node's tally holds the claim (`tallies`).
-Once the successor exists, the scheduler does (`scheduler.successors`). If the successor belongs to an update and needs less,
-the slot claims the rest for a rollback (`scheduler.rollback_room`).
+A task holds its reservations and host ports until it exits. Its slot then claims them for the next task, so that
+another waiting task does not get them.
+
+While the exited task awaits its restart, the node's count of free resources includes the claim (`tallies`). Once the
+successor exists, the scheduler holds the claim (`scheduler.successors`). If the successor belongs to an update and
+needs less, the slot claims the rest for a rollback (`scheduler.rollback_room`).
 
 No claim is stored. It follows from the slot's tasks, so a new leader knows it too.
 """
@@ -35,7 +37,7 @@ from orchestrator.core.store.task_table import slot_key
 
 @dataclass(frozen=True)
 class Claim:
-    """What an exited task and its sidecars have left on their node."""
+    """The resources and host ports of an exited task and its sidecars, which their slot keeps for its next task."""
 
     task: Task
     resources: Resources
@@ -46,7 +48,7 @@ class Claim:
 def claim_of(snapshot: Snapshot, exited: Task) -> Claim | None:
     """The resources and ports that an exited task keeps on its node.
 
-    None if the task has left nothing, or must never keep another task from a node."""
+    None if the task had neither reservations nor host ports, or if it has low priority, as in a clone."""
     if (revision := snapshot.revisions.get(exited.revision_id)) is None:
         return None
     sidecars = listed_sidecars(snapshot, exited).values()
@@ -63,7 +65,9 @@ def _still_runs(snapshot: Snapshot, sidecar_id: str, partner: Task) -> bool:
 
 
 def claim_for(snapshot: Snapshot, successor: Task) -> Claim | None:
-    """The claim of an unplaced task's slot. None while its predecessor holds the place itself."""
+    """The resources and ports that the slot of an unplaced task keeps for it on the previous task's node.
+
+    None if the slot keeps nothing, or if the previous task has not exited and so still holds them itself."""
     last = None if successor.opens_slot else last_placed(snapshot, successor)
     return None if last is None or holds_place(last) else claim_of(snapshot, last)
 
@@ -79,7 +83,7 @@ def _was_placed(task: Task) -> bool:
 
 
 def claims_on(snapshot: Snapshot, node_id: str) -> Iterator[Claim]:
-    """The claims of the node's exited tasks that will get a successor, and have none yet."""
+    """The resources and ports that the node keeps for exited tasks whose replacements do not exist yet."""
     for revision_id, needs_more in snapshot.tasks.exited_groups(node_id):
         revision = snapshot.revisions.get(revision_id)
         if revision is not None and (needs_more or revision.spec.task.reservations.ByteSize()):
@@ -103,7 +107,9 @@ def _gets_successor(snapshot: Snapshot, exited: Task) -> bool:
 
 
 def given_up_by(snapshot: Snapshot, service: Service) -> Iterator[Claim]:
-    """What the slots of an updated service have held with the revision that a rollback runs, and hold no more."""
+    """The resources and ports that a rollback of the service would need, and that its update has freed.
+
+    It yields at most one claim for each slot."""
     is_rollback = service.update_status.state in (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_COMPLETED)
     served = service.revision_id if is_rollback else service.previous_revision_id
 
@@ -140,5 +146,5 @@ def _not_needed_by(snapshot: Snapshot, successor: Task, claim: Claim) -> Claim |
 
 
 def seniority(claim: Claim) -> tuple[int, str]:
-    """Sorts claims to the same room: the newest task had it last."""
+    """The sort key for claims that compete for the same resources. The newest task comes first: it held them last."""
     return -claim.task.meta.created_index, claim.task.id

@@ -1,10 +1,11 @@
-"""Gives the routes of a clone the guards of production. Pure.
+"""Gives the routes of a clone the guards (`basic-auth`, `allow`, `login`) of its original stack, "production". Pure.
 
-The proxies get these routes, and the clone's specs stay as they were written. So no command can forget a guard, and a guard
-that production adds later counts at once.
+Only the proxies get these routes, and the clone's specs stay as they were written. So no command can forget a guard,
+and a guard that production adds later applies at once.
 
-A clone has other domains, so a path is compared as the tasks get it. It is guarded if production guards it on a domain of the
-same service, unless a route there makes just this path public. A route of the clone with a guard of its own stays as it is.
+A clone has other domains, so routes are matched by the path that the tasks receive. A path is guarded if production
+guards it on a domain of the same service, unless a route there makes just this path public. A route of the clone with a
+guard of its own stays as it is.
 """
 
 from collections import defaultdict
@@ -26,7 +27,7 @@ type Models = Mapping[str, Sequence[Route]]  # routes of production, by the path
 
 
 def as_served(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
-    """The spec with the routes that the proxies serve."""
+    """The spec with the routes that the proxies serve. In a clone, these have the original stack's access guards."""
     clone = clone_owning(snapshot, spec.name)
     if clone is None:
         return spec
@@ -34,7 +35,7 @@ def as_served(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
 
 
 def _guarded(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) -> Iterator[Route]:
-    """The route, and a longer one for each of its paths that production treats differently."""
+    """Yields the clone's route with production's guards, and a route for each subpath that has other guards there."""
     if route.redirect or guards_of(route) or is_closed(route):
         yield route
         return
@@ -63,7 +64,10 @@ def _guarded(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) 
 
 
 def _originals(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) -> list[Route]:
-    """The routes of production that lead to the same service and port, or else to the same service, or else all."""
+    """The original stack's routes that match a clone's route.
+
+    These are its routes to the same service and port. If there are none, they are those to the same service, or else
+    all its routes."""
     source = clone.copy.source
     specs = [each.spec for each in snapshot.services.routed() if each.spec.labels.get(STACK_LABEL) == source]
     specs += [each for each in clone.copy.unrouted if all(each.name != other.name for other in specs)]
@@ -91,9 +95,10 @@ def _models(snapshot: Snapshot, clone: Stack, originals: Sequence[Route]) -> Mod
 
 
 def _model(models: Models, task_path: str, path: str, domains: int) -> Route | None:
-    """The route of production whose guards count for a path, which the clone serves without a guard on some `domains`.
+    """The production route whose guards the clone copies for a path. None if production has no route for the path.
 
-    If production has fewer public ones, one of them may stand for a guarded domain."""
+    `domains` is the number of domains on which the clone serves the path without a guard. If production has fewer
+    public routes than that, one of these domains may stand for a guarded one. A guarded route is then preferred."""
     while task_path and task_path not in models:
         task_path = task_path.rpartition("/")[0]
     found = models.get(task_path, ())

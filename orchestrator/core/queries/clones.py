@@ -48,9 +48,7 @@ def short_node(snapshot: Snapshot, stack: Stack) -> Node | None:
 
 
 def _lacks_disk(node: Node, stack: Stack) -> bool:
-    """Whether the node is short of disk space.
-
-    A disk that had little room before the clone was made counts only once it is full."""
+    """Whether the node's disk is full, or began to run short after the clone `stack` was created."""
     made_at = seconds_of(stack.meta.created_at)
     return node.status.state == NODE_STATE_READY and any(
         each.kind == DISK_FULL or (each.kind == DISK_FILLING and seconds_of(each.since) > made_at)

@@ -1,4 +1,4 @@
-"""Says whether it still matters that a port of a task was closed when it started. Pure.
+"""Says whether a task that started with a closed port still has a route that leads to a closed port. Pure.
 
 A change of a route replaces no task, so the task's status may name a port to which no route leads any more.
 """
@@ -13,7 +13,9 @@ def has_closed_port(service: Service, task: Task) -> bool:
 
 
 def show_route_problem(service: Service | None, shown: Task) -> None:
-    """Adds the problem to the message of `shown`, or removes it if it is outdated. `shown` must be a copy."""
+    """Appends the task's `route_problem` to its status message, or clears it if all routes now lead to open ports.
+
+    `shown` must be a copy of the task."""
     if service is not None and _is_corrected(service, shown):
         shown.status.ClearField("cause")
         shown.status.ClearField("route_problem")

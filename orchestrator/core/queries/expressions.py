@@ -15,9 +15,10 @@ def has_monitoring(snapshot: Snapshot) -> bool:
 
 
 def scope_of(snapshot: Snapshot, service: Service) -> Scope:
-    """The series of the service's stack, or only its own if it has no stack.
+    """The series that the service's PromQL expressions may read: those of its stack, or else only its own.
 
-    An administrator may put a team's service into a stack of others. That does not show the team their series."""
+    An administrator may put a team's service into a stack that the team does not own. That service reads only its own
+    series."""
     name, stack = service.spec.name, service.spec.labels.get(STACK_LABEL) or NO_STACK
     team = snapshot.teams.owner_of(name)
     is_own = stack != NO_STACK and (team is None or team == snapshot.teams.owner_of(stack))

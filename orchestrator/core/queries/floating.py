@@ -14,7 +14,9 @@ _LOOPBACK = IPv4Address("127.0.0.1")
 
 
 def exclusion_of(node: Node) -> str:
-    """Why a proxy node takes no part. Empty if it does. A node that is down stays a candidate: only its swarmd may be."""
+    """Why a proxy node cannot hold a floating address. Empty if it can.
+
+    A node that is down stays a candidate, because perhaps only its swarmd has stopped."""
     return "it is behind NAT" if node.behind_nat else ""
 
 

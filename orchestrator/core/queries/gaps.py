@@ -1,4 +1,4 @@
-"""Says how long moves and clones wait for a node that may only be in a gap of the network. Pure."""
+"""Says how long moves and clones wait for a node without heartbeats, whose network may be down only briefly. Pure."""
 
 from swarm.basics.clock import seconds_of
 from swarm.rpc.keepalive import GAP_TIMEOUT
@@ -7,7 +7,9 @@ from swarm.v1.types_pb2 import Node
 
 
 def gap_ends(node: Node | None, now: float, timeout: float = GAP_TIMEOUT) -> float | None:
-    """The wall-clock time until which a silent node is awaited. None if it is not silent, or has been for `timeout` seconds."""
+    """The wall-clock time until which to wait for a node that is down because its heartbeats stopped.
+
+    None if the node is not down for that reason, or has been for `timeout` seconds."""
     if node is None or not is_silent(node):
         return None
     since = seconds_of(node.status.since)

@@ -1,7 +1,8 @@
-"""Keeps the tasks of a practised recovery from the outside. Pure.
+"""Keeps tasks from reaching the outside while an operator tests the restore of a swarm. Pure.
 
-The new nodes of an isolated swarm (`swarm.rules.restores`) give their tasks the closed egress of a clone. A task that could
-get past those rules waits. A worker of the original connects only if the operator tells it to, so its tasks are not limited.
+The new nodes of such an isolated swarm (`swarm.rules.restores`) block their tasks' outgoing connections, as for a
+clone. A task that could bypass this block does not start. A worker of the original swarm connects only if the operator
+tells it to, so its tasks are not limited.
 """
 
 from collections.abc import Iterator
@@ -27,9 +28,10 @@ def is_isolated_node(snapshot: Snapshot, node_id: str) -> bool:
 
 
 def is_from_original(snapshot: Snapshot, meta: Meta) -> bool:
-    """Whether the swarm is isolated, and an object came with its snapshot.
+    """Whether the swarm is restored and isolated, and the object was created by the original swarm.
 
-    Tasks may fail here only because they are closed, so that says nothing about a change that the original began."""
+    Tasks may fail here only because they cannot reach the outside. So their failure says nothing about an update that
+    the original swarm began."""
     if not is_isolated(snapshot.cluster):
         return False
     new_nodes = (node for node in snapshot.nodes if is_isolated_node(snapshot, node.id))
@@ -37,7 +39,9 @@ def is_from_original(snapshot: Snapshot, meta: Meta) -> bool:
 
 
 def nodes_closed_to(snapshot: Snapshot, spec: TaskSpec) -> dict[str, Waiting]:
-    """The ids of the nodes on which such a task must not start, each with the status that it gets instead."""
+    """The isolated nodes that must not start a task with this spec, because it could bypass their isolation.
+
+    It maps each node's id to the reason for the task's status."""
     way = next(_ways_out(snapshot, spec), "") if is_isolated(snapshot.cluster) else ""
     if not way:
         return {}

@@ -38,10 +38,13 @@ def find[ObjectT: StoreObject](snapshot: Snapshot, kind: Kind[ObjectT], referenc
 
 
 def find_node(snapshot: Snapshot, reference: str, *, to_remove: bool = False) -> types_pb2.Node:
-    """A host that left and joined again has two nodes with its name, and the old one is down. The name means the other one,
-    or the old one if the node is `to_remove`.
+    """The node that `reference` means. Raises NotFound, InvalidArgument (ambiguous).
 
-    A host chooses its name itself. So a node gets neither the name of one that went down after it joined, nor a short id."""
+    A host that left and joined again has two nodes with its name, and the old one is down. The name then means the new
+    node, or the old one if `to_remove` is set.
+
+    A host chooses its own name, so it must not be able to pose as another node. So a name stays ambiguous if the other
+    node went down more than DETECTION seconds after this one joined. And a short id wins over a name."""
     named = snapshot.nodes.named(reference)
     if named and len(reference) >= SHORT_ID_LENGTH and snapshot.nodes.with_prefix(reference):
         named = ()
@@ -116,7 +119,7 @@ def _find[ObjectT: StoreObject](kind: str, reference: str, table: Table[ObjectT]
 
 
 def _full_name(objects: Iterable[Any], key: str) -> str:
-    """Advice for a user who typed the key from a Compose file. Empty if no stack has it."""
+    """Suggests the names STACK_KEY to a user who typed only the key from a Compose file. Empty if no stack has it."""
     names = {obj.spec.name for obj in objects if obj.spec.name == f"{obj.spec.labels.get(STACK_LABEL, '')}_{key}"}
     return f"did you mean {' or '.join(sorted(names)[:MAX_LISTED])}?" if names else ""
 

@@ -1,7 +1,7 @@
 """Decides whether a node can run a task, and explains why not.
 
-If there are several reasons against a node, only the first one counts. `explain` turns the counts of all nodes into the
-sentence that `service ps` shows.
+If there are several reasons against a node, only the first one is reported. `explain` turns the counts of all nodes
+into the sentence that `service ps` shows.
 """
 
 import enum
@@ -98,15 +98,16 @@ class Demand:
 
     @property
     def static_needs(self) -> Hashable:
-        """All that `static_refusal` reads of a demand. If two demands agree in this, the same nodes suit them."""
+        """A key of all the fields that `static_refusal` reads. Demands with equal keys pass it on the same nodes."""
         platforms = tuple(each.SerializeToString() for each in self.platforms)
         generation = self.key and self.key.generation
         return tuple(self.constraints), platforms, self.version.level, generation, tuple(self.plugins)
 
     def static_refusal(self, node: Node, refusals: Refusals, *, has_data: bool = False) -> Reason | None:
-        """Checks the properties of a node that do not change while tasks are placed.
+        """Why the node cannot run the tasks, or None. It checks only what does not change while tasks are placed.
 
-        `has_data`: the task's data is on this node. A full disk is better for the task than an empty volume elsewhere."""
+        `has_data` says that the task's data is on this node. A full disk is then accepted, because it is better for the
+        task than an empty volume elsewhere."""
         if node.status.state != NODE_STATE_READY:
             return Reason.DOWN
         if node.spec.availability in _UNAVAILABLE or node.description.shutting_down:
@@ -142,7 +143,9 @@ class Demand:
         return Reason.NO_KEY
 
     def dynamic_refusal(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
-        """Checks the resources that placed tasks use up. A node that fails once also fails for all later tasks of the group."""
+        """Why the node has no room for the task, or None. It checks what placed tasks use up.
+
+        A node that fails this check also fails it for all later tasks of the group that is being placed."""
         if (self.avoid or tally.avoided) and (names := tally.conflicts(task.service_name, self.avoid)):
             refusals.avoided.update(names)
             return Reason.AVOIDED
@@ -177,7 +180,7 @@ def demand_of(spec: TaskSpec, key: KeyNeed | None = None) -> Demand:
 
 
 def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
-    """The demand of a task spec, including what the tasks' networks, volumes and team require."""
+    """All that a task spec requires of a node, including what the tasks' networks, volumes and team require."""
     demand = replace(demand_of(spec, key_for_tasks(snapshot, service_id, spec)), plugins=plugins_of(snapshot, spec))
     service = snapshot.services.get(service_id)
     if service and (ranges := [port for port in service.spec.ports if port.further_ports and not is_ingress(port)]):

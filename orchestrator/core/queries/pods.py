@@ -2,8 +2,8 @@
 
 The *main* service decides how many pods there are, where they run and when they are replaced. Its sidecars follow:
 
-* Each task of the main service lists the revisions of its sidecars (`Task.sidecars`). Its agent reports it as ready only
-  while these are, so endpoints, updates and verdicts need not know of pods.
+* Each task of the main service lists the revisions of its sidecars (`Task.sidecars`). It is ready only while its
+  sidecars are. So the code for endpoints and updates need not know of pods.
 * Each task of a sidecar names the task that it belongs to (`Task.partner_id`), and has its slot and its node.
 
 Nothing stores which services form a pod; it follows from their specs. All other sidecars are *loose*: they have replicas and
@@ -51,7 +51,9 @@ def pods_of(snapshot: Snapshot) -> Mapping[str, Pod]:
 
 
 def pod_of(snapshot: Snapshot, service_id: str) -> Pod | None:
-    """The pod of a main service or of a sidecar. A release asks after each write, so this looks at no other pod."""
+    """The pod of a main service or of a sidecar. None if the service is in no pod.
+
+    It does not compute the other pods, because a release calls it after each write."""
     if (pods := _PODS.get(snapshot.services)) is not None:
         return pods.get(service_id)
     if (main := _main_or_self(snapshot.services, service_id)) is None:
@@ -78,9 +80,10 @@ def main_of(snapshot: Snapshot, service_id: str) -> Service | None:
 
 
 def check_pod(snapshot: Snapshot, service_id: str) -> None:
-    """Raises the exception that may have kept the service out of a pod.
+    """Repeats the test of whether the service belongs to a pod, and lets an exception from that test propagate.
 
-    The queries above raise nothing, because all services share them, and users must be able to update this one."""
+    `pod_of` suppresses such an exception, because all services share its result, and users must still be able to update
+    this service."""
     if (main := _main_or_self(snapshot.services, service_id)) is not None:
         for sidecar in snapshot.services.using_network_of(main.spec.name):
             if service_id in (main.id, sidecar.id):
@@ -88,14 +91,16 @@ def check_pod(snapshot: Snapshot, service_id: str) -> None:
 
 
 def _main_or_self(services: ServiceTable, service_id: str) -> Service | None:
-    """The service whose network this one uses."""
+    """The service whose network namespace this one shares, or the service itself if it has its own."""
     if (service := services.get(service_id)) is None or service.removing:
         return None
     return services.by_name(partner) if (partner := partner_of(service.spec.task)) else service
 
 
 def _follows(sidecar: Service, main: Service) -> bool:
-    """Whether the sidecar asks for exactly one task beside each task of a service of its stack."""
+    """Whether the sidecar forms a pod with `main`.
+
+    Both must be in one stack, and the sidecar must ask for exactly one task beside each task of `main`."""
     own, other = sidecar.spec, main.spec
     if not own.labels.get(STACK_LABEL) or own.labels[STACK_LABEL] != other.labels.get(STACK_LABEL):
         return False
@@ -108,7 +113,7 @@ def _follows(sidecar: Service, main: Service) -> bool:
 
 
 def is_held(sidecar: Service) -> bool:
-    """Whether new pods must not get the sidecar's current revision yet."""
+    """Whether the sidecar's update waits or is paused, so that new pods must not get its current revision yet."""
     return sidecar.waiting or is_paused(sidecar)
 
 
@@ -118,9 +123,9 @@ def listed_sidecars(snapshot: Snapshot, task: Task) -> dict[str, ServiceRevision
 
 
 def next_sidecars(snapshot: Snapshot, service_id: str, old: Task | None, *, is_update: bool) -> list[str]:
-    """The revisions of sidecars (`Task.sidecars`) for the task that follows `old`.
+    """The ids of the sidecars' revisions (`Task.sidecars`) for the task that replaces `old`.
 
-    Only an update takes new ones, as for the main container."""
+    A restart keeps the revisions of `old`. Only an update takes new ones, as it does for the main container."""
     listed = {} if old is None else listed_sidecars(snapshot, old)
     revision_ids = []
     for sidecar in sidecars_of(snapshot, service_id):
@@ -132,13 +137,15 @@ def next_sidecars(snapshot: Snapshot, service_id: str, old: Task | None, *, is_u
 
 
 def sidecar_task(snapshot: Snapshot, service_id: str, partner: Task) -> Task | None:
-    """The wanted task of a sidecar service that belongs to `partner`. It may have exited."""
+    """The sidecar's task beside the main task `partner`. It is not marked for shutdown, but it may have exited."""
     tasks = reversed(snapshot.tasks.in_slot(service_id, slot_key(partner)))
     return next((task for task in tasks if task.partner_id == partner.id and is_wanted(task)), None)
 
 
 def whole_pod(revision: ServiceRevision, sidecars: Iterable[ServiceRevision]) -> ServiceRevision:
-    """The revision to place: as if it also had the mounts, constraints, platforms and reservations of these sidecars."""
+    """The revision with the mounts, constraints, platforms and reservations of these sidecars merged into it.
+
+    The scheduler uses the result to place the pod as one task."""
     if not (specs := [each.spec for each in sidecars]):
         return revision
     whole = copy_of(revision)
@@ -161,7 +168,7 @@ def whole_pod(revision: ServiceRevision, sidecars: Iterable[ServiceRevision]) ->
 
 
 def planned_pod(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
-    """The task's revision, with what its sidecars need. That includes those that will join it later."""
+    """The task's revision, merged with those of all its service's sidecars, even of those that will start later."""
     revision, listed = snapshot.revisions.get(task.revision_id), listed_sidecars(snapshot, task)
     sidecars = sidecars_of(snapshot, task.service_id)
     return revision and whole_pod(
@@ -170,6 +177,6 @@ def planned_pod(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
 
 
 def pod_of_task(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
-    """The task's revision, combined with those of its sidecars as in `whole_pod`."""
+    """The task's revision, merged with the revisions of the sidecars that the task lists (`Task.sidecars`)."""
     revision = snapshot.revisions.get(task.revision_id)
     return revision and whole_pod(revision, listed_sidecars(snapshot, task).values())

@@ -21,7 +21,7 @@ def is_proxy_address(snapshot: Snapshot, address: str) -> bool:
 
 
 def has_possible_impostor(snapshot: Snapshot, cluster: Cluster) -> bool:
-    """Whether only its own reports keep a worker from being a proxy."""
+    """Whether a worker could become a proxy by sending a false report about itself, for example a false host name."""
     forgeable = forgeable_constraints(cluster)
     others = [text for text in cluster.spec.proxy.constraints if text not in forgeable]
     workers = (node for node in snapshot.nodes if node.role != NODE_ROLE_MANAGER and not is_proxy_node(cluster, node))

@@ -3,8 +3,9 @@
 The label `swarm.quorum` declares that tasks replicate each other. The *members* are the slots of all services with the same
 name in that label. A slot stays a member while it has no running task, because the other members still count it.
 
-Without the label, nothing counts a majority, and nothing joins several services. But replicas that declare a volume for each
-slot are each other's *peers*, like members: a move keeps them apart, and a drain moves them in turn.
+Without the label, the managers protect no majority, and never group several services. But replicas that declare a
+volume for each slot are each other's *peers*. As with members, a move keeps them on different nodes, and a drain moves
+them one after another.
 """
 
 from collections.abc import Iterator, Sequence
@@ -51,7 +52,7 @@ class QuorumMember(NamedTuple):
 
     @property
     def node_id(self) -> str:
-        """Where it runs, or ran last. Empty if it never had a node."""
+        """The id of the node on which the member runs, or ran last. Empty if it never had a node."""
         placed = (task for task in self.tasks if is_live(task) and task.status.state >= TASK_STATE_ASSIGNED)
         task = self.serving or next(placed, None) or next(filter(has_run, reversed(self.tasks)), None)
         return "" if task is None else task.node_id
@@ -66,7 +67,9 @@ def has_majority(members: Sequence[QuorumMember]) -> bool:
 
 
 def keeps_majority(members: int, healthy: int) -> bool:
-    """Whether planned work may leave so few members healthy. A quorum of one or two could never change otherwise."""
+    """Whether planned work, such as an update, may go on if it leaves only `healthy` of the `members` healthy.
+
+    A majority must stay healthy. But one member may always be down, or a quorum of one or two could never change."""
     return healthy >= min(majority_of(members), members - 1)
 
 
@@ -80,7 +83,10 @@ def forms_quorum(snapshot: Snapshot, service: Service) -> bool:
 
 
 def peers_of(snapshot: Snapshot, service: Service) -> list[Service]:
-    """The services of its quorum, or only itself if it has a volume for each slot. Empty for most services."""
+    """The services whose tasks replicate this service's data. Empty for most services.
+
+    These are the services of its quorum. Without a quorum, it is the service itself if it has a volume for each
+    slot."""
     if quorum := quorum_of(service.spec):
         return services_of(snapshot, quorum) if _has_members(snapshot, service) else []
     has_own_data = any(is_for_slot(mount.source) for mount in volume_mounts(service.spec.task))
@@ -96,18 +102,18 @@ def all_quorums(snapshot: Snapshot) -> list[Quorum]:
 
 
 def services_of(snapshot: Snapshot, quorum: Quorum) -> list[Service]:
-    """The services that have members, by name. Jobs and the sidecars of pods have none."""
+    """The services whose tasks are members of the quorum, sorted by name. Jobs and pods' sidecars are left out."""
     found = (each for each in snapshot.services.in_quorum(quorum) if _has_members(snapshot, each))
     return sorted(found, key=lambda each: each.spec.name)
 
 
 def members_of(snapshot: Snapshot, quorum: Quorum) -> list[QuorumMember]:
-    """The members, by service and slot. Those of a stopped service count, and are not healthy."""
+    """The quorum's members, sorted by service. The slots of a stopped service are included, and are not healthy."""
     return [member for service in services_of(snapshot, quorum) for member in members_in(snapshot, service)]
 
 
 def members_in(snapshot: Snapshot, service: Service) -> Iterator[QuorumMember]:
-    """The slots of one service as members."""
+    """Yields a `QuorumMember` for each slot of the service, also for slots that have no task yet."""
     slots = dict(snapshot.tasks.slots(service.id))
     keys = [key for key, tasks in slots.items() if _is_kept(snapshot, service, tasks)]
     if mode_name(service.spec) == "replicated":
@@ -119,7 +125,9 @@ def members_in(snapshot: Snapshot, service: Service) -> Iterator[QuorumMember]:
 
 
 def _is_kept(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> bool:
-    """Whether the service still has the slot. A global service keeps that of a drained node."""
+    """Whether the slot with these tasks still belongs to the service.
+
+    A global service also keeps the slot of a drained node, and all slots while it is stopped."""
     if any(is_wanted(task) and not task.canary for task in tasks):
         return True
     node = None if tasks[0].slot else snapshot.nodes.get(tasks[0].node_id)

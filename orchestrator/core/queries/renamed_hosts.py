@@ -1,4 +1,7 @@
-"""The former names of hosts. A task keeps its node if a constraint names the host as it was called in the task's time."""
+"""Remembers the former names of hosts.
+
+A task stays on a renamed host if its constraint has a name that the host has had since the task was created.
+"""
 
 from swarm.basics.clock import seconds_of, timestamp
 from swarm.specs.scheduling.constraints import HOST_NAME, Constraint

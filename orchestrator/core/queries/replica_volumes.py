@@ -1,6 +1,7 @@
 """Says what a local volume means for a service with several replicas: one directory for all, or one for each. Pure.
 
-Each node has its own volume of a name. So replicas that share a volume need one node, and those that must not need a node each.
+A local volume is a separate directory on each node. So replicas that share its files must run on one node. Replicas
+that must not share them need a node each.
 """
 
 import enum
@@ -47,7 +48,9 @@ def has_several_tasks(service: Service) -> bool:
 
 
 def common_volumes(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
-    """The sorted names of the local volumes with data to which all replicas write. A name with the node in it is not common."""
+    """The sorted names of the local volumes with data to which all replicas write.
+
+    Names that still have a placeholder, such as the node's name, are left out."""
     return [name for name in _written_on_node(snapshot, spec) if "{{" not in name]
 
 

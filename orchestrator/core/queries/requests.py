@@ -1,4 +1,7 @@
-"""Finds the rehearsals that hold the requests of a stack until they are released."""
+"""Finds the rehearsals of a stack that may still become a release.
+
+Each of them holds a request, such as a deployment or a push, until that is released.
+"""
 
 from swarm.v1.stacks_pb2 import Release
 

@@ -28,14 +28,16 @@ def stopped_for(snapshot: Snapshot, stack: Stack) -> list[Service]:
 
 
 def is_stopping(snapshot: Snapshot, task: Task) -> bool:
-    """Whether a restore waits for this task of a stopped service. One on a lost node only has to be marked for shutdown."""
+    """Whether a restore must still wait for this task of a stopped service.
+
+    On a node that is up, the task must have stopped. On a lost node, it only has to be marked for shutdown."""
     node = snapshot.nodes.get(task.node_id)
     is_up = node is not None and node.status.state != NODE_STATE_DOWN
     return is_live(task) or (is_up and not is_confirmed_stopped(task))
 
 
 def awaited_by(snapshot: Snapshot, stack: Stack) -> str:
-    """Completes "it waits until", for a restore that has stopped the services."""
+    """What a restore waits for after it has stopped the services. The text follows the words "it waits until"."""
     restore = stack.restore
     if restore.stage == StackRestore.STAGE_STARTING:
         return (

@@ -1,6 +1,6 @@
 """Says whether a service is a database, an application or undeclared, and why. Pure.
 
-It reads only what the user has declared, and what nodes have seen. The manual's table of data says what follows from it.
+It reads only what the user has declared, and what nodes have seen. docs/guides/data.md says how each role is treated.
 """
 
 from collections.abc import Iterable
@@ -49,7 +49,10 @@ class Role(NamedTuple):
 
 
 def role_of(snapshot: Snapshot, service: types.Service) -> Role:
-    """The label wins, then the port of a database, then what an upgrade has recorded, and then a domain."""
+    """Whether the service is a database, an application or undeclared, and why.
+
+    The first of these decides: the label `swarm.database`, a standard database port, the role that an upgrade has
+    recorded, a domain. Only a service that may keep data can be a database."""
     spec, original = service.spec, _original_of(snapshot, service)
     label = label_of(spec, DATABASE_LABEL)
     if label is False:
@@ -72,12 +75,16 @@ def is_database(snapshot: Snapshot, service: types.Service) -> bool:
 
 
 def earlier_role_of(snapshot: Snapshot, service: types.Service) -> types.EarlierRole:
-    """What an upgrade has recorded for the service. Empty once its label has changed."""
+    """How an earlier version of swarmctl treated the service's data, as the upgrade has recorded it.
+
+    Empty if the service's label `swarm.database` has changed since."""
     return record_in_force(_original_of(snapshot, service).earlier_role, service.spec)
 
 
 def is_cache_volume(snapshot: Snapshot, name: str) -> bool:
-    """Whether the volume is a cache by its path, so that it holds no data. `name` may have placeholders."""
+    """Whether the volume is a cache because of its mount path, and so holds no data. `name` may have placeholders.
+
+    A database's volume is never a cache."""
     known = _CACHES.setdefault(snapshot, {})
     if name not in known:
         user = find_cache_user(snapshot, name)
@@ -88,7 +95,7 @@ def is_cache_volume(snapshot: Snapshot, name: str) -> bool:
 
 
 def is_cache_mount(snapshot: Snapshot, mount: types.Mount) -> bool:
-    """Like `is_cache_volume`, for a mount. Most paths give the answer at once."""
+    """Whether the mount's volume is a cache because of its path. Most paths rule that out without a lookup."""
     return is_cache_path(mount.target) and is_cache_volume(snapshot, mount.source)
 
 
@@ -101,7 +108,7 @@ def may_keep_data(snapshot: Snapshot, service: types.Service) -> bool:
 def has_data(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the service writes to a named volume that is no cache, or its tasks have written data to another mount.
 
-    A database's directory of the host counts even before a node has seen a write."""
+    A database with a writable bind mount has data even before a node has seen a write."""
     spec = service.spec
     if not may_keep_data(snapshot, service):
         return False
@@ -113,27 +120,33 @@ def has_data(snapshot: Snapshot, service: types.Service) -> bool:
 
 
 def _has_written(task: types.Task) -> bool:
-    """Nodes do not watch the directories of file servers, so these count as written."""
+    """Whether the task has written to a bind mount or an anonymous volume.
+
+    Nodes do not watch directories on file servers, so this is also True if the task mounts one."""
     status = task.status
     in_volume = any(each.name for each in status.anonymous_volumes)
     return bool(status.changed_directories or status.network_directories or in_volume)
 
 
 def always_stops_first(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether the service is a database with data. One that an upgrade has only recorded keeps its written order."""
+    """Whether updates must stop the old task first, whatever the spec says. That holds for a database with data.
+
+    A service that is a database only by an upgrade's record keeps the update order of its spec."""
     role = role_of(snapshot, service)
     return role.is_database and not role.is_recorded and has_data(snapshot, service)
 
 
 def _original_of(snapshot: Snapshot, service: types.Service) -> types.Service:
-    """The service itself, unless it is in a clone whose original has that service. A clone loses its domains and ports."""
+    """The service from which this one was cloned, or else the service itself.
+
+    A clone loses its domains and ports, so its role must be read from the original."""
     if (clone := clone_owning(snapshot, service.spec.name)) is None:
         return service
     return snapshot.services.by_name(clone.copy.source + service.spec.name.removeprefix(clone.spec.name)) or service
 
 
 def may_take_blame(snapshot: Snapshot, service: types.Service, changing: Iterable[types.Service]) -> bool:
-    """Whether a failure of the stack may fail the service's update, while the services in `changing` are updated too.
+    """Whether the service's update may be marked as failed if its stack fails. `changing` are also being updated.
 
-    A database may be unable to go back, so other updates fail in its place."""
+    A database may be unable to roll back. So its update fails only if all the `changing` services are databases."""
     return not is_database(snapshot, service) or all(is_database(snapshot, each) for each in changing)

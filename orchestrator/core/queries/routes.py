@@ -28,7 +28,7 @@ def all_routed(snapshot: Snapshot) -> tuple[Service, ...]:
 
 
 def closed_logins(snapshot: Snapshot, spec: ServiceSpec) -> str:
-    """Says which routes are closed because the console is off. Empty if none is."""
+    """A message that names the routes with `login` that are closed because the console is off. Empty if none is."""
     names = [route_name(route) for route in open_routes(spec) if route.login]
     if not names or console_service(snapshot):
         return ""

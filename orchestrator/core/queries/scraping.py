@@ -1,4 +1,4 @@
-"""Where the labels of a service say that its tasks export metrics."""
+"""Reads from a service's labels at which ports and path Prometheus finds the metrics of its tasks."""
 
 import re
 from collections.abc import Iterator
@@ -25,9 +25,10 @@ class Scraping(NamedTuple):
 
 
 def scraping_of(service: types.Service) -> Scraping | None:
-    """Where the service serves its own metrics.
+    """The ports and the path at which the service serves its metrics. None if it has no label `prometheus.port`.
 
-    None without the label. Raises InvalidArgument, whose message completes "the service …"."""
+    Raises InvalidArgument for an invalid label. The error's message continues a sentence that begins with "the
+    service"."""
     spec = service.spec
     text = spec.labels.get(PORT_LABEL, spec.task.container.labels.get(PORT_LABEL))
     if text is None:
@@ -48,7 +49,7 @@ def is_labelled(service: types.Service) -> bool:
 
 
 def labelled_services(snapshot: Snapshot) -> Iterator[tuple[types.Service, Scraping]]:
-    """The services with a valid label for scraping. An invalid one is a finding."""
+    """The services with a valid label `prometheus.port`, each with ports and path. `status` reports invalid labels."""
     for service in snapshot.services:
         with suppress(InvalidArgument):
             if not service.removing and (scraping := scraping_of(service)):

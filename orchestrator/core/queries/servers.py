@@ -1,4 +1,7 @@
-"""Tells servers from programs that may be meant to finish. Exit code 0 of a server is an outage. Pure."""
+"""Says whether a service is a server, or a program that may be meant to finish. Pure.
+
+If a server exits, that is an outage even with exit code 0.
+"""
 
 from collections.abc import Iterable
 

@@ -2,7 +2,8 @@
 
 A task gets its lease only after all older tasks of its slot have certainly stopped. So two tasks never overlap, whatever the
 controllers decide. They only have to stop the older task. The runs of a job share their slots. The tasks of a removed service
-come before all tasks of a new service with the same name. The same holds for sole writers that have a lease.
+come before all tasks of a new service with the same name. The same holds for a task that has a lease because it is the
+only writer of shared storage.
 """
 
 from collections.abc import Iterator
@@ -64,7 +65,7 @@ def _of_removed_services(snapshot: Snapshot, task: Task) -> Iterator[Task]:
 def _runs_without_lease(snapshot: Snapshot, task: Task) -> bool:
     """Whether a task from before the singleton label may still run.
 
-    Nothing can stop it on a lost node, so it does not count there."""
+    False on a lost node, because nothing can stop the task there."""
     node = snapshot.nodes.get(task.node_id)
     is_lost = bool(task.node_id) and (node is None or node.status.state == NODE_STATE_DOWN)
     return not (is_lost or is_confirmed_stopped(task))

@@ -9,13 +9,13 @@ from orchestrator.core.store import Snapshot, kinds
 
 
 def services_of(snapshot: Snapshot, stack: str) -> list[Service]:
-    """The services of a stack by name, except those that are being removed."""
+    """The services of a stack, sorted by name, except those that are being removed."""
     found = (each for each in snapshot.services.in_stack(stack) if not each.removing)
     return sorted(found, key=lambda service: service.spec.name)
 
 
 def services_beside(snapshot: Snapshot, service: Service) -> list[Service]:
-    """The services of its stack, or only itself if it has no stack."""
+    """All services of this service's stack, including itself. Only the service itself if it has no stack."""
     stack = service.spec.labels.get(STACK_LABEL)
     return services_of(snapshot, stack) if stack else [service]
 
@@ -28,6 +28,6 @@ def stack_names(snapshot: Snapshot) -> set[str]:
 
 
 def stack_beginning(stacks: Container[str], name: str, separators: str = "_") -> str:
-    """The longest of the stacks with which the name begins, before a separator. Empty if there is none."""
+    """The longest of the `stacks` that is a prefix of `name`, followed by a separator. Empty if there is none."""
     beginnings = (name[:end] for end, character in enumerate(name) if character in separators)
     return max((each for each in beginnings if each in stacks), key=len, default="")

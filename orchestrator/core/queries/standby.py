@@ -1,11 +1,11 @@
 """Says whether a restored swarm is on standby. Pure.
 
-A snapshot has all that the original needs to act outside itself: backup targets, the webhook, the ACME account, file servers,
-and a CA that its nodes trust. A swarm that was restored on a new host cannot know whether the original still runs. So it
-changes nothing through these until the operator runs `swarm resume`. Its services do run, but at a new address they
-reach nothing outside (`isolated_nodes`).
+A snapshot of the managers' state has everything with which the original swarm acts on the outside: backup targets, the
+webhook, the ACME account, file servers, and a CA that its nodes trust. A swarm that was restored on a new host cannot
+know whether the original still runs. So it changes nothing through these until the operator runs `swarm resume`. Its
+services do run, but at a new address they reach nothing outside (`isolated_nodes`).
 
-The mark is a label, because a snapshot may have any feature level.
+A label of the cluster marks the standby. A new field could not, because the snapshot may have any feature level.
 """
 
 from swarm.rules.feature_levels import RESTORED_LABEL
@@ -23,7 +23,9 @@ def is_on_standby(cluster: Cluster | None) -> bool:
 
 
 def may_serve_original(snapshot: Snapshot, node: Node) -> bool:
-    """Whether the managers must not call the node, because it has no session with the restored swarm."""
+    """Whether the swarm is on standby, and the node may still belong to the original swarm.
+
+    That holds until the node has a session with the restored swarm. The managers must not call such a node."""
     cluster = snapshot.cluster
     if cluster is None or not is_on_standby(cluster):
         return False

@@ -1,7 +1,8 @@
 """Finds the tasks that are stopping, and says how long they may take. Pure.
 
-A stopping task first waits for its connections, and then for its process. Each wait may take the grace period. The task
-changes in the store when a long wait begins, so the times here count from its last change. They are estimates for users.
+A stopping task first waits for its connections, and then for its process. Each wait may take the grace period. The
+task's status is updated when a long wait begins, so the times here are measured from its last update. They are
+estimates for users.
 """
 
 from datetime import UTC, datetime
@@ -26,7 +27,9 @@ def is_still_stopping(snapshot: Snapshot, task: Task) -> bool:
 
 
 def is_finishing(snapshot: Snapshot, task: Task, now: float) -> bool:
-    """Whether the task takes long to stop. `now` is the wall-clock time."""
+    """Whether the task has been stopping for LONG_STOP seconds, or waits for its connections to close.
+
+    `now` is the wall-clock time."""
     is_long = now - seconds_of(task.meta.updated_at) >= LONG_STOP or _awaits_connections(task)
     return is_long and is_still_stopping(snapshot, task)
 
@@ -40,7 +43,9 @@ def stop_deadline(snapshot: Snapshot, task: Task) -> float:
 
 
 def describe_deadline(snapshot: Snapshot, task: Task, now: float) -> str:
-    """For example `at most 10m, until 19:54:40 UTC`. It has no countdown, so a pipe gets it only once."""
+    """How long the task may take to stop, for example `at most 10m, until 19:54:40 UTC`.
+
+    The text has no countdown, so a command that prints each change to a pipe prints it only once."""
     deadline = stop_deadline(snapshot, task)
     if now > deadline + LONG_STOP:
         return "longer than its grace period"
@@ -49,7 +54,7 @@ def describe_deadline(snapshot: Snapshot, task: Task, now: float) -> str:
 
 
 def stopping_on(snapshot: Snapshot, node_id: str) -> list[Task]:
-    """The tasks of a node that are still stopping, by name."""
+    """The tasks of a node that are still stopping, sorted by name."""
     found = (task for task in snapshot.tasks.on_node(node_id) if is_still_stopping(snapshot, task))
     return sorted(found, key=lambda task: (task.service_name, task.slot))
 

@@ -30,7 +30,9 @@ class NodeTally:
     avoided: dict[str, set[tuple[str, bool]]] = field(default_factory=dict)  # name → who avoids it, and `preferred`
 
     def conflicts(self, service: str, avoid: Iterable[Avoidance], *, preferred: bool = False) -> list[str]:
-        """The services on this node that `service` avoids, or that avoid it: by a rule, or else by a preference."""
+        """The services on this node that `service` avoids, or that avoid it.
+
+        It reads only the strict rules, or only the preferences if `preferred` is set."""
         names = {each.service for each in avoid if each.preferred == preferred and each.service in self.services}
         names.update(name for name, is_preferred in self.avoided.get(service, ()) if is_preferred == preferred)
         return sorted(names)
@@ -41,13 +43,13 @@ class NodeTally:
             self.avoided.setdefault(each.service, set()).add((service, each.preferred))
 
     def offer(self, kind: str) -> GenericResource:
-        """What the node has of a kind."""
+        """The node's generic resources of this kind, such as its GPUs, whether or not they are in use."""
         return offer_for(kind, self.node.description.resources.generic)
 
     def free(self, kind: str, given_up: Iterable[GenericResource] = ()) -> tuple[int, list[str]]:
         """The number of free generic resources of a kind, and their ids if they have any.
 
-        `given_up` contains resources of a stopping task, which count as free."""
+        The result also includes `given_up`, the resources that a stopping task is about to release."""
         held = [each for each in self.held if each.kind == kind and each.count]
         for each in given_up:
             if each in held:
@@ -92,7 +94,9 @@ class NodeTally:
         self.host_ports |= dict.fromkeys(port_keys(task.host_ports), task.id)
 
     def hold(self, claim: Claim) -> list[GenericResource] | None:
-        """Counts a slot's claim, and returns its generic resources. None if others have taken that room meanwhile."""
+        """Reserves the resources and ports that a slot keeps for its next task, and returns the generic resources.
+
+        Returns None, and reserves nothing, if other tasks have taken them meanwhile."""
         wanted, memory = claim.resources, max(0, self.memory_bytes + self.node.description.memory_reserve_bytes)
         fits = wanted.nano_cpus <= self.nano_cpus and wanted.memory_bytes <= memory
         if not fits or not self.host_ports.keys().isdisjoint(claim.ports) or (devices := self.choose(wanted)) is None:
@@ -114,10 +118,11 @@ class NodeTally:
 
 
 def tally(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
-    """Counts the tasks and free resources of one node. Stopping tasks hold their resources until they have exited,
-    and then their slots may claim them (`claims`).
+    """Counts the tasks and free resources of one node.
 
-    The tasks of the revision `without` hold nothing. For those with low priority, see `yielding`."""
+    A stopping task holds its resources until it has exited. Its slot may then keep them for the next task (`claims`).
+    The resources of the revision with the id `without` are left free. So are the CPU and memory reservations of tasks
+    with low priority (see `yielding`)."""
     resources = node.description.resources
     made = NodeTally(node, resources.nano_cpus, resources.memory_bytes - node.description.memory_reserve_bytes, 0)
     for (revision_id, is_wanted), count in snapshot.tasks.loads(node.id).items():

@@ -1,4 +1,7 @@
-"""What the tasks of a service get from the team that owns it. Specs do not show this, so a change of the team is no drift."""
+"""The constraints and limits that a service's tasks get from the team that owns the service.
+
+They are not written into the spec, so a change of the team does not make a stack differ from its last release.
+"""
 
 from swarm.specs.teams.limits import task_limits
 from swarm.v1.types_pb2 import ServiceSpec, Task, TaskLimits
@@ -26,7 +29,7 @@ def limits_for(snapshot: Snapshot, service_name: str) -> TaskLimits:
 
 
 def limits_on(snapshot: Snapshot, node_id: str, of_service: TaskLimits) -> TaskLimits:
-    """The limits of a service, as they hold on this node."""
+    """The service's limits on this node. An isolated node of a restored swarm also blocks all outgoing connections."""
     if not is_isolated_node(snapshot, node_id):
         return of_service
     limits = TaskLimits()

@@ -10,10 +10,10 @@ def tunnel_address(node: Node) -> str:
 
 
 def has_ipv6_tunnel(node: Node) -> bool:
-    """Whether its tunnels end at an IPv6 address. Such a node can use only encrypted networks."""
+    """Whether the node's tunnels end at an IPv6 address. Such a node can use only encrypted networks."""
     return ":" in tunnel_address(node)
 
 
 def has_keys(node: Node) -> bool:
-    """Whether it has reported its WireGuard keys."""
+    """Whether the node has reported its WireGuard keys."""
     return bool(node.description.mesh.peer.keys)

@@ -1,7 +1,7 @@
-"""Finds the declaration of a volume, and says whether a mount binds its tasks or holds data. Pure.
+"""Finds the declaration of a volume, and says whether a mount pins its tasks to a node or holds data. Pure.
 
-`binds` and `holds_data` read only specs, so nodes and clients can use them. The managers also know which volumes are caches by
-their paths (`caches`), and the functions here add that.
+The shared functions `binds` and `holds_data` read only specs, so nodes and clients can use them. The managers also know
+which volumes are caches because of their mount paths (`caches`). The functions here add that knowledge.
 """
 
 from collections.abc import Iterable
@@ -25,16 +25,20 @@ def declaration_of(snapshot: Snapshot, mount: Mount) -> Volume:
 
 
 def volume_binds(snapshot: Snapshot, name: str, mounted: Iterable[VolumeSpec]) -> bool:
-    """Whether tasks wait for the node that has the volume. `mounted` are the specs that its mounts give it."""
+    """Whether tasks must run on the node that has the volume: it is a local directory, and no cache.
+
+    `mounted` are the volume specs in its mounts."""
     return binds(volume_named(snapshot, name).spec, *mounted) and not is_cache_volume(snapshot, name)
 
 
 def mount_binds(snapshot: Snapshot, mount: Mount, declared: Volume | None = None) -> bool:
-    """Like `volume_binds`, for one mount. `declared` replaces its declaration, for example with that of one slot's volume."""
+    """Whether tasks must run on the node that has the mount's volume: it is a local directory, and no cache.
+
+    `declared` is used instead of the mount's declaration, for example to ask about the volume of one slot."""
     declared = declared or declaration_of(snapshot, mount)
     return binds(mount.volume.spec, declared.spec) and not is_cache_mount(snapshot, mount)
 
 
 def mount_holds_data(snapshot: Snapshot, mount: Mount, *declared: VolumeSpec) -> bool:
-    """Like `holds_data`, but a volume that is a cache by its path holds none."""
+    """Like `holds_data`, but False for a volume that is a cache because of its mount path."""
     return holds_data(mount, *declared) and not is_cache_mount(snapshot, mount)

@@ -8,8 +8,8 @@ network. All timings are multiplied by one factor that fits this delay: a whole 
 The leader sends its delay with every message, and its followers use it too. So they wait longer when the leader sends
 heartbeats less often.
 
-* The slowest member of the fastest majority counts: one slow follower does not make the others wait.
-* Single late responses do not count. They occur when a link was cut for a moment, or a process was stopped.
+* The delay is that of the slowest member of the fastest majority: one slow follower does not make the others wait.
+* Single late responses are ignored. They occur when a link was cut for a moment, or a process was stopped.
 """
 
 import math
@@ -20,7 +20,7 @@ from orchestrator.core.raft.config import Timings
 
 MAXIMUM_FACTOR = 10  # at most 6 s until followers of a silent leader ask for votes
 WINDOW = 20  # heartbeats: timings rise after a quarter of them were late, and fall after three quarters were in time
-_LATE = WINDOW // 4  # this many late responses within the window count
+_LATE = WINDOW // 4  # this many late responses within the window raise the delay
 
 
 class ResponseTimes:

@@ -5,7 +5,7 @@ followers respond with the leader's address. The leader adds the manager as a le
 voter, and then responds. A manager may repeat the request safely: the leader then only updates its address. If it has started
 a new log, the leader first removes the member with the old one.
 
-Whoever gets the request also tries the address in it, so that managers find each other without a leader.
+Any manager that gets the request also tries the address in it, so that managers find each other without a leader.
 """
 
 import asyncio

@@ -1,5 +1,7 @@
 """Appends proposals to the leader's log, applies committed entries and answers the callers (fixes defects I and M).
 
+The letters name defects of `pysyncobj`, which docs/internals/raft.md lists.
+
 Every proposal gets exactly one response: the result of its entry, an error if it was not written, or OutcomeUnknown if
 this member can no longer find out.
 """
@@ -144,7 +146,7 @@ class Commands(Handover):
     # ---- failing proposals
 
     def _expire_proposals(self) -> None:
-        """Answers proposals of a lost leadership once their deadline has passed."""
+        """Fails the proposals that still wait after this member lost the leadership, once their deadline has passed."""
         if self.role is RaftRole.LEADER or not self.waiting():
             return
         now = self.clock()
@@ -154,7 +156,10 @@ class Commands(Handover):
                     proposal.end(leadership_lost())
 
     def _bound_waiting(self) -> None:
-        """After losing leadership, waits at most `Timings.outcome_timeout` to learn what became of the appended proposals."""
+        """Shortens the deadlines of the appended proposals to `Timings.outcome_timeout` from now.
+
+        After losing the leadership, this member waits only that long to learn whether they were committed.
+        """
         until = self.clock() + self.timings.outcome_timeout
         for waiting in self.waiting().values():
             for _, proposal in waiting:

@@ -1,4 +1,6 @@
-"""Takes snapshots when the log has grown, and installs snapshots from the leader (fixes defects A and O for snapshots).
+"""Takes snapshots when the log has grown, and installs snapshots from the leader.
+
+It fixes defects A and O of `pysyncobj` for snapshots (see docs/internals/raft.md).
 
 The tick thread only takes the state machine's copy-on-write view, and shortens the log once the file is durable.
 Writing, checking and restoring run in the background, one at a time.

@@ -85,7 +85,7 @@ class CompactionPolicy:
 class RaftConfig:
     """The settings of one member.
 
-    `initial_members` counts only if the state directory is empty: (self,) bootstraps a cluster, and () waits until a
+    `initial_members` is used only if the state directory is empty: (self,) bootstraps a cluster, and () waits until a
     cluster adds this member (see `admission.join_cluster`). Otherwise the stored configuration applies.
     """
 
@@ -102,5 +102,5 @@ class RaftConfig:
     feature_level: int = 1  # the highest level that this member's binary supports
     required_level: Callable[[], int] = lambda: 1  # the level that a new member must support
     why_unwanted: Callable[[str], str] = lambda _: ""  # why the node with this id may not be a member; empty if it may
-    spare_bytes: int = 32 << 20  # that the log can still grow by if the disk is full: about 100,000 small entries
+    spare_bytes: int = 32 << 20  # allocated ahead, so the log can grow on a full disk: about 100,000 small entries
     queue_size: int = 20_000  # proposals waiting for the tick thread

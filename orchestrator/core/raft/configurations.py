@@ -1,4 +1,6 @@
-"""Changes the members of the running log, on the tick thread (fixes defect K). `membership` states the rules.
+"""Changes the members of the running log, on the tick thread. `membership` states the rules.
+
+It fixes defect K of docs/internals/raft.md: `pysyncobj` allows two changes of members at once.
 
 A configuration is in force as soon as its entry is appended: this module then opens and closes links, and updates the
 library's sets of voters and learners. If the entry is truncated, the previous configuration is in force again.
@@ -75,7 +77,8 @@ class Configurations(Replication):
     def _promote_learners(self) -> None:
         """Promotes a learner that has caught up to a voter.
 
-        It must hold the entry that names it: members vote only if their own configuration does.
+        The learner must hold the log entry that added it, because a member votes only if its own configuration lists
+        it.
         """
         if not self._is_ready() or self.history.current_index > self.commit_index:
             return
@@ -141,6 +144,9 @@ class Configurations(Replication):
         group.add(node)
 
     def reachable(self) -> frozenset[str]:
-        """This leader and the members that responded recently. Copies, because the event loop calls this too."""
+        """The ids of this leader and of the members that responded to it recently.
+
+        It reads a copy of the response times, because the event loop calls it while the tick thread runs.
+        """
         since, answers = self.clock() - self.timings.quorum, list(self.last_response.items())
         return frozenset({self.own_id, *(node.id for node, when in answers if when >= since)})

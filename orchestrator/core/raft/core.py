@@ -193,7 +193,7 @@ class Core(Quiet):
         return self.role is RaftRole.LEADER and own_entry is not None and self.applied_index() >= own_entry
 
     def is_current(self) -> bool:
-        """See `Consensus.is_current`."""
+        """Whether this member keeps up with a leader, or leads and is ready. See `Consensus.is_current`."""
         start = self.current_from
         return self._is_ready() or (start is not None and self.applied_index() >= start)
 
@@ -246,7 +246,10 @@ class Core(Quiet):
                 log.warning("a message of kind %s from manager %s was ignored", unknown, node_id)
 
     def _accept_term(self, term: int) -> bool:
-        """Adopts a later term. False if the disk has no room to store it: the caller then drops the message."""
+        """Adopts `term` if it is later than ours.
+
+        Returns False if the disk has no room to store it. The caller then drops the message.
+        """
         if term > self.term:
             if not self.journal.has_margin():
                 return False
@@ -297,14 +300,17 @@ class Core(Quiet):
         self.end_pause()
 
     def peer_alive(self, node_id: str) -> None:
-        """Counts a part of a large message from the leader as a heartbeat: the real heartbeats wait behind it."""
+        """Restarts the election timeout when a part of a large message arrives from the leader.
+
+        The leader's real heartbeats are queued behind that message.
+        """
         if self.leader_node is not None and self.leader_node.id == node_id and self.role is RaftRole.FOLLOWER:
             self._heard_leader(self.leader_node)
 
     def peer_reading(self, node_id: str) -> None:
-        """Counts a peer as present for the quorum check while it reads a large message.
+        """Refreshes a peer's response time while it reads a large message, so that this leader keeps its quorum.
 
-        It cannot answer before it has all of the message. This proves nothing else.
+        The peer cannot answer before it has all of the message. Commits and reads still need its real response.
         """
         node = self._node(node_id)
         if self.role is RaftRole.LEADER and node in self.last_response:
@@ -352,17 +358,18 @@ class Core(Quiet):
         self._bound_waiting()
 
     def read(self, done: Done) -> None:
-        """Starts a linearizable read; see reads.py."""
+        """Starts a linearizable read. `done` gets the applied index, or None if this member does not lead."""
         if self.role is RaftRole.LEADER:
             self._reads.add(done)
         else:
             done(None)
 
     def read_alone(self) -> int | None:
-        """The applied index, if a read needs no proof. Any thread may call this.
+        """Returns the applied index if a read needs no confirmation by other members. Any thread may call this.
 
-        That is so if this member was the only voter at the end of its last tick, and had applied all that the log has now.
-        No other member can lead before an entry of this log gives it a vote."""
+        That is so if this member was the only voter at the end of its last tick, and had applied all that the log
+        has now. No other member can lead before an entry of this log gives it a vote.
+        """
         index = self._applied_alone
         return index if index is not None and index == self.last_index else None
 

@@ -1,4 +1,7 @@
-"""Elections (fixes defect D, the missing PreVote of N and, together with the journal, the double votes of J).
+"""Decides when an election begins, and handles the votes.
+
+It fixes defects of `pysyncobj` that docs/internals/raft.md lists: votes counted by message (D), no PreVote (N) and,
+together with the journal, double votes (J).
 
 The library starts an election whenever its deadline has passed. This module asks for *pre-votes* first, which change
 no member's term. The library may raise the term only if a majority would vote for us and has not heard from a leader
@@ -29,7 +32,7 @@ log = logging.getLogger(__name__)
 _SILENT_HEARTBEATS = 1.5  # after this many, followers begin to probe their leader
 _STALL_HEARTBEATS = 2  # a tick that is late by this many heartbeats means that our own process stalled
 
-_UNREACHABLE_ELECTIONS = 3  # a member that was silent for this many election timeouts counts as unreachable
+_UNREACHABLE_ELECTIONS = 3  # a candidate reports members as unreachable after this many silent election timeouts
 
 
 class Elections(Engine):
@@ -254,7 +257,7 @@ class Elections(Engine):
             self._campaign_until = self.clock() + self.timings.election_min
 
     def _heard_leader(self, node: MemberNode) -> None:
-        """Follows `node`: it has sent a message as the leader of our term."""
+        """Becomes a follower of `node`, which has sent a message as the leader of our term."""
         now = self.clock()
         self._leader_heard, self._leader_lost, self._heard[node.id] = now, False, now
         self._prevotes, self._may_raise_term, self.is_removed = None, False, False
@@ -274,9 +277,10 @@ class Elections(Engine):
     # ---- connections
 
     def in_touch(self) -> frozenset[str]:
-        """The members that this member is connected to.
+        """The ids of the members that this member is connected to.
 
-        During an election only members that replied recently count, because a stopped process keeps its connections.
+        During an election, members that did not reply recently are left out, because a stopped process keeps its
+        connections.
         """
         connected = frozenset(node.id for node in set(self.connected))
         if self._prevotes is None and self.role is not RaftRole.CANDIDATE:

@@ -106,7 +106,11 @@ class Handover(Compaction):
         self.obstacle = room.obstacle(self._voters()) if full else ""
 
     def _no_room(self, proposal: Proposal, error: DiskFull) -> None:
-        """Our disk is full: hands leadership over if that helps, and lets the caller wait for it."""
+        """Handles a write for which this leader's disk has no room.
+
+        If another member could commit it, leadership is handed over, and the caller waits for that. Otherwise the write
+        fails with `error`.
+        """
         if self._transfer is None and self.clock() >= self._no_hand_over_before:
             target = room.successor(self._voters(), self.own_id)
             if target is not None:

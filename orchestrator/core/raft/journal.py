@@ -4,7 +4,7 @@ Rules:
 
 1. The journal is append-only. A truncation is a record and overwrites nothing. Old segments are removed whole, oldest
    first. So a crash between any two writes leaves a readable journal.
-2. A record counts only after `sync` has returned. `entries_synced` is the last durable entry. The core checks
+2. A record is durable only after `sync` has returned. `entries_synced` is the last durable entry. The core checks
    `hard_state_dirty` at each send, so the term and the vote are durable before a message reveals them.
 3. A tail that was never synced is cut off. Any other unreadable record is an error that names the file and the byte.
 4. Space is allocated before it is used: `reserve` raises DiskFull before anything has changed. A margin stays free for
@@ -185,7 +185,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
             self._roll()
 
     def reserve(self, payload_bytes: int, records: int = 1) -> None:
-        """Allocates space for `records` records with `payload_bytes` in all, and for the margin.
+        """Allocates space for `records` records with `payload_bytes` in all, plus a margin for terms and votes.
 
         Raises DiskFull, and then nothing has changed.
         """
@@ -211,11 +211,11 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._remove_segments()
 
     def align(self, index: int, term: int, configuration: pb.RaftConfiguration, keep: int) -> None:
-        """Fits the log to the newest snapshot at the start. Raises JournalDamaged if entries between them are missing.
+        """Makes the log consistent with the newest snapshot, when the member starts.
 
-        The snapshot may be newer than the log if a crash came between its installation and `reset`. The log may also
-        continue long after the snapshot. But a snapshot without any journal is damage: the term, the vote and
-        acknowledged entries are lost.
+        Raises JournalDamaged if entries between them are missing. The snapshot may be newer than the log if a crash
+        came between its installation and `reset`. The log may also continue long after the snapshot. But a snapshot
+        without any journal is damage: the term, the vote and acknowledged entries are lost.
         """
         if self.created:
             raise JournalDamaged(

@@ -57,9 +57,9 @@ class Links(Transport):  # type: ignore[misc]
     def check_caller(self, node_id: str, wanted_log: str) -> None:
         """Raises PermissionDenied or FailedPrecondition unless manager `node_id` may call this one.
 
-        It need not be a member: our own configuration may be outdated, and only the caller can bring a newer one. Former
-        members do no harm (see `elections`), except after a recovery, which begins another history. `wanted_log` is the id
-        of the log that the call is for.
+        The caller need not be a member: our own configuration may be outdated, and only the caller can bring a newer
+        one. Former members do no harm (see `elections`), unless the swarm was recovered without them: their logs have
+        then diverged from ours. `wanted_log` is the id of the log that the call is for.
         """
         if node_id in self.lost:
             raise PermissionDenied(f"the swarm was recovered without manager {node_id}")
@@ -102,7 +102,7 @@ class Links(Transport):  # type: ignore[misc]
         raise NotImplementedError
 
     def is_receiving(self) -> bool:
-        """Whether this process could receive a message now. If not, silence proves nothing."""
+        """Whether this process could receive a message now. If not, a silent member may well be alive."""
         return True
 
     # ---- to the tick thread

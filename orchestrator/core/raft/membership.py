@@ -1,4 +1,6 @@
-"""Membership of the log (fixes defect K, and the missing learners of N).
+"""The rules for changing the members of the log.
+
+They fix defects of `pysyncobj` that docs/internals/raft.md lists: two changes at once (K), and no learners (N).
 
 A configuration is a complete list of members, stored in the log like any entry. It is in force as soon as it is
 appended. If its entry is truncated, the previous one is in force again. Each change must follow these rules:
@@ -60,7 +62,7 @@ def names(configuration: pb.RaftConfiguration, node_id: str, log_id: str) -> boo
 
 
 def has_moved(configuration: pb.RaftConfiguration, one: Member) -> bool:
-    """Whether it is a member with another address."""
+    """Whether the configuration lists the node of `one` with another address than `one.address`."""
     present = member(configuration, one.node_id)
     return present is not None and present.address != one.address
 
@@ -149,6 +151,6 @@ class ConfigurationHistory:
             self._known.pop()
 
     def compacted(self, index: int) -> None:
-        """Forgets what a snapshot of entry `index` covers, except the configuration in force there."""
+        """Forgets the configurations up to a snapshot of entry `index`, except the one in force at that entry."""
         while len(self._known) > 1 and self._known[1][0] <= index:
             self._known.pop(0)

@@ -68,7 +68,7 @@ type CheckStored = Callable[[Iterable[bytes], Sequence[Member]], Awaitable[None]
 
 
 class RaftNode(Consensus):
-    """Implements `Consensus`, which documents the methods."""
+    """Runs one Raft member for the manager's asyncio code. It implements `Consensus`, which documents the methods."""
 
     def __init__(self, config: RaftConfig, machine: StateMachine) -> None:
         self.config = config
@@ -222,16 +222,18 @@ class RaftNode(Consensus):
         self._mailbox.post(self._set_leadership, leadership)
 
     def configuration_changed(self, configuration: pb.RaftConfiguration) -> None:
-        """Passes the new configuration to the event loop, and its lost members to the links.
+        """Passes the new configuration to the event loop, and tells the links which members a recovery has excluded.
 
-        Called by the core on the tick thread."""
+        Called by the core on the tick thread.
+        """
         self._links.lost = frozenset(configuration.lost)
         self._mailbox.post(self._set_configuration, configuration)
 
     def _is_stalled(self) -> bool:
-        """Whether this member's log has stopped advancing.
+        """Whether this member's log has stopped advancing, because its disk hangs or is full.
 
-        The only member never counts as stalled, because no other manager could take over."""
+        Always False for the only member, because no other manager could take over.
+        """
         return self._stalls.is_stalled and len(self._configuration.members) > 1
 
     def _stall_changed(self) -> None:
@@ -369,7 +371,10 @@ class RaftNode(Consensus):
         self._links.post(self._links.reconnect)
 
     def heard_from(self, member: Member) -> None:
-        """Tries the address that a member has named. Without it, there may be no majority to record it in the log."""
+        """Tries to reach a member at the new address that it has announced, before the log records that address.
+
+        Without this member, there may be no majority to record it.
+        """
         if membership.has_moved(self._configuration, member):
             self._links.post(self._links.try_address, member.node_id, member.address)
             self.heard[member.node_id] = member.address
@@ -379,7 +384,10 @@ class RaftNode(Consensus):
         return node_id in membership.voters(self._configuration)
 
     async def add_member(self, member: Member, *, timeout: float) -> None:
-        """See `Consensus.add_member`."""
+        """Adds a member as a learner, or updates its address, and waits until it is a voter.
+
+        `Consensus.add_member` lists the errors.
+        """
         deadline = self.config.clock.monotonic() + timeout
         present = membership.member(self._configuration, member.node_id)
         if present is not None and not membership.is_same_log(present.log_id, member.log_id):

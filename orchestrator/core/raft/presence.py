@@ -2,7 +2,7 @@
 
 The tick thread syncs the journal itself, and a busy disk may block it for longer than an election timeout. Meanwhile
 this thread sends keepalives: a leader to its followers, a follower to its leader. These
-messages carry the term, but they acknowledge and commit nothing, and do not count for reads. It stops after
+messages carry the term, but they acknowledge and commit nothing, and confirm no reads. It stops after
 LONGEST seconds, because the others must replace a member whose disk hangs permanently.
 """
 

@@ -1,4 +1,6 @@
-"""Proposals, each of which always gets a response (fixes defect M).
+"""Proposals: the commands that callers want committed. Each one always gets a response.
+
+This fixes defect M of docs/internals/raft.md: `pysyncobj` loses commands.
 
 The response is `Committed` or an error. `Unavailable` means that the command is not in the log and never will be.
 `OutcomeUnknown` means that it may be. The library's own callbacks stay silent in several cases, and report some applied

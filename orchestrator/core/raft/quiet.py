@@ -1,8 +1,8 @@
 """Slows the heartbeats while nothing is written, because they are most of what an idle manager does.
 
 If the log has not grown for `Timings.quiet` seconds and all connected members hold it, each heartbeat announces a *pause*.
-Once they have all responded, the leader sends nothing for `Timings.quiet_periods` times that long. On both sides, silence
-counts only after the pause.
+Once they have all responded, the leader sends nothing for `Timings.quiet_periods` times that long.
+On both sides, timeouts start only after the pause.
 
 A pause would delay the election after a cut link. So a follower whose caller waits for the leader *checks* it: all members
 end the pause, and a live leader sends a heartbeat at once. A request for votes and a closed connection end it too.
@@ -77,14 +77,17 @@ class Quiet(Commands):
         super()._heard_leader(node)
 
     def _expect_heartbeat(self, due: float) -> None:
-        """Sets the timeouts as if the usual heartbeats had arrived until the one that is `due`."""
+        """Moves the election timeout as if heartbeats had kept arriving, with the next one expected at `due`."""
         self._leader_heard = due - self.timings.heartbeat
         self._postpone_election(self._leader_heard)
 
     # ---- ending a pause
 
     def check_leader(self) -> None:
-        """See `Consensus.check_leader`. The other followers must check too, or they would refuse their pre-votes."""
+        """Ends a pause of the heartbeats, so that the loss of the leader is noticed soon. See `Consensus.check_leader`.
+
+        The other followers are asked to check too, or they would refuse their pre-votes.
+        """
         if self.paused_until:
             for node in self.voter_nodes - {self.leader_node}:
                 self._ask_to_check(node)

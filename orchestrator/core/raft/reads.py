@@ -1,4 +1,6 @@
-"""Linearizable reads without a clock, by the ReadIndex method (fixes defect L).
+"""Linearizable reads without a clock, by Raft's ReadIndex method.
+
+This fixes defect L of docs/internals/raft.md: `pysyncobj` lets a partitioned leader answer.
 
 A read notes the commit index. Then the leader must prove that it still leads: a majority must answer a message that was
 sent after the read arrived. Once the noted index is applied too, the local state may be read. A new leader must first
@@ -33,12 +35,18 @@ class Reads:
         return bool(self._new)
 
     def ask(self, next_sequence: int, commit_index: int) -> None:
-        """Ties the new reads to the next message, which has at least the number `next_sequence`."""
+        """Makes the new reads wait until a majority answers message `next_sequence` or a later one.
+
+        They also wait until `commit_index` is applied.
+        """
         self._asked.extend(_Read(next_sequence, commit_index, done) for done in self._new)
         self._new.clear()
 
     def settle(self, proven_sequence: int, applied_index: int) -> None:
-        """Answers the reads that are proven by a majority's responses up to `proven_sequence` and are applied."""
+        """Answers the reads that a majority has confirmed, and whose commit index is applied.
+
+        `proven_sequence` is the number of the last message that a majority has answered.
+        """
         if not self._asked:
             return
         waiting = []

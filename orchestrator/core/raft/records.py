@@ -46,7 +46,7 @@ class JournalRecord:
 
     @property
     def context(self) -> bytes:
-        """Binds an encrypted payload to this record."""
+        """The associated data for encryption, which makes the payload undecryptable in any other record."""
         return _CONTEXT.pack(self.kind, self.sequence, self.index, self.term)
 
 

@@ -1,7 +1,7 @@
 """Recovers a stopped manager's log, and saves and restores snapshots as files.
 
 * `force_new_cluster` makes one member the only manager, after the others are permanently lost. All entries in its log
-  count as committed then. These include everything that it acknowledged, and perhaps writes that were never
+  are then committed. These include everything that it acknowledged, and perhaps writes that were never
   acknowledged.
 * `export`, `inspect` and `restore` handle snapshot files: for backups, and to create a new cluster of one manager.
 

@@ -1,4 +1,6 @@
-"""Sends entries and snapshots from the leader to the others (fixes defects A, B and C, and the livelock of O).
+"""Sends entries and snapshots from the leader to the other members.
+
+It fixes defects A, B and C of `pysyncobj`, and the livelock of O (see docs/internals/raft.md).
 
 The leader keeps a `PeerProgress` for each peer. Every message carries a sequence number, and its response repeats this number
 and the term. So the leader can ignore late responses to earlier terms or attempts. While it does not know where the logs
@@ -184,8 +186,8 @@ class Replication(Elections):
     def behind_up_to(self) -> int:
         """The last entry that every connected member has, or will have after installing the snapshot that it was sent.
 
-        Some member still needs the entries after it. Members that do not lead, or know nothing about the others yet,
-        return the last entry of the log.
+        The log should keep the entries after it, because some member still needs them. If this member does not lead, or
+        knows nothing about the others yet, the result is the last entry of the log.
         """
         if self.role is not RaftRole.LEADER:
             return self.last_index
@@ -235,7 +237,10 @@ class Replication(Elections):
 
     @staticmethod
     def _settle_batches(progress: PeerProgress, sequence: int) -> int:
-        """Removes the batches that a response settles. Returns their last entry, or 0 if there were none."""
+        """Removes the batches in flight up to message `sequence`, which the peer has answered.
+
+        Returns the index of their last entry, or 0 if there were none.
+        """
         end = 0
         while progress.in_flight and progress.in_flight[0].sequence <= sequence:
             end = progress.in_flight.popleft().end

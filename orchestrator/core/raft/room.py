@@ -1,4 +1,4 @@
-"""Decides what full disks mean for leadership. Pure: the leader's core collects the facts and acts.
+"""Decides whether the leader hands over or refuses writes if disks are full. Pure: the caller collects facts and acts.
 
 A write needs room on the disks of a majority of voters. If the leader's own disk is full, it hands leadership to a
 voter that can write, provided that a majority without the old leader has room. Writes wait meanwhile, and their callers

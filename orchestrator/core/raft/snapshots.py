@@ -1,4 +1,6 @@
-"""Snapshots of the replicated state, as files (fixes defect H, and the stalls of O).
+"""Snapshots of the replicated state, as files.
+
+This fixes defect H of `pysyncobj`, and the stalls of O (see docs/internals/raft.md).
 
 A file is a sequence of checksummed blocks: a header (schema, index, term, configuration), compressed pieces of the
 state, and an empty block that marks the end. It is written under a temporary name, synced, and then renamed. So a file
@@ -105,7 +107,7 @@ class SnapshotStore:
         return SnapshotFile(name, index, term, configuration)
 
     def receive(self, name: str) -> IncomingSnapshot:
-        """Starts a new file. It counts only after `finish` has returned."""
+        """Starts a snapshot file under a temporary name. The file gets the name `name` only in `finish`."""
         return IncomingSnapshot(self._directory, name, next(self._attempts), self._sealer)
 
     def received(self, name: str) -> SnapshotFile:

@@ -14,7 +14,7 @@ from orchestrator.core.raft.presence import LONGEST
 
 INTERVAL = 1.0  # seconds
 CHECKS = round(LONGEST / INTERVAL)  # they are counted, so a pause of the whole process is no stall
-MAX_LOOP_STALL = 10.0  # seconds; an event loop that is blocked for longer counts as hung
+MAX_LOOP_STALL = 10.0  # seconds; if the event loop is blocked for longer, the tick thread pauses
 
 
 class StallWatch:
@@ -34,7 +34,7 @@ class StallWatch:
         self._missed = 0
 
     def is_loop_hung(self) -> bool:
-        """Whether the event loop has long missed its check. Called by the tick thread."""
+        """Whether the event loop's periodic check is over MAX_LOOP_STALL seconds late. Called by the tick thread."""
         return time.monotonic() - self._checked_at > INTERVAL + MAX_LOOP_STALL
 
     def start(self) -> None:

@@ -1,4 +1,4 @@
-"""What a member knows of the others. The event loop looks this up while the tick thread runs."""
+"""Builds the status of the Raft members, as this member sees them. Runs on the event loop, beside the tick thread."""
 
 from swarm.v1 import raft_pb2 as pb
 
@@ -37,6 +37,6 @@ def member_of(entry: pb.RaftMember) -> Member:
 def answering(core: Core) -> frozenset[str]:
     """The members that are connected and respond to this leader.
 
-    A new leader counts all members as responding at first, so the connection matters too.
+    A new leader assumes at first that all members respond, so the connection is checked too.
     """
     return core.reachable() & (core.in_touch() | {core.own_id})

@@ -1,4 +1,6 @@
-"""Carries Raft's messages over gRPC (fixes defect P: nothing is unpickled, and certificates identify the peers).
+"""Carries Raft's messages over gRPC. Nothing is unpickled, and certificates identify the peers.
+
+This fixes defect P of `pysyncobj` (see docs/internals/raft.md).
 
 Each member opens one stream to every other member for its requests, and the responses come back on it. This module has
 the client side, which runs on its own threads. So a leader's heartbeats go out even if its event loop is busy. The
@@ -185,7 +187,7 @@ class _Link:
 
 
 class GrpcLinks(Links):
-    """The links of one member."""
+    """The gRPC connections from this member to all other members."""
 
     def __init__(self, own_id: str, tls: Callable[[], TlsMaterial], clock: Clock, rng: random.Random) -> None:
         super().__init__()
@@ -319,9 +321,9 @@ class GrpcLinks(Links):
         self.post(self._if_linked, "link_down", link)
 
     def post_refusal(self, refusal: SwarmError) -> None:
-        """Stops this member if another member of its configuration says that history was cut.
+        """Stops this member if another member refused it with `HistoryCut`.
 
-        Only a recovered or restored member says so, and agents follow that one.
+        Only a member that was recovered, or restored from a snapshot, refuses so. The agents follow that member.
         """
         if isinstance(refusal, HistoryCut):
             self.post(_stop_with, refusal)
@@ -332,7 +334,10 @@ class GrpcLinks(Links):
             getattr(self.receiver, event)(link.node.id, *arguments)
 
     def post_response(self, link: _Link, message: pb.RaftMessage) -> None:
-        """Passes on a response, unless a newer link has replaced this one: the member may have another log since."""
+        """Passes a response to the tick thread, unless a newer link to the member has replaced this one.
+
+        The member may have started a new log since then.
+        """
         self.post(self._if_linked, "message_received", link, message)
 
     def post_message(self, node_id: str, message: pb.RaftMessage) -> None:
@@ -378,7 +383,7 @@ class GrpcLinks(Links):
 
 
 def addressed_to(node: MemberNode) -> tuple[tuple[str, str], ...]:
-    """The metadata of a call that is for one log of `node` only."""
+    """The gRPC metadata that names the log of `node`. The peer refuses the call if it has started another log."""
     return ((_LOG_KEY, node.log_id),)
 
 

@@ -1,4 +1,4 @@
-"""Gives a task a node that was chosen for it, if it fits there.
+"""Assigns a task to the node that was chosen for it, if it fits there.
 
 If the node has no room, the task may still get the place of its predecessor in the slot. Then it starts after its predecessor
 has stopped (desired state READY), even if the service's tasks should start first. Only in that place may it use the memory
@@ -41,7 +41,7 @@ from orchestrator.core.volumes import anonymous
 
 @dataclass
 class Assigner:
-    """Assigns the tasks of one revision, and counts them in the tallies of their nodes."""
+    """Assigns the tasks of one revision to nodes, and adds what they use to the scheduler's count for each node."""
 
     snapshot: Snapshot
     revision: ServiceRevision
@@ -77,7 +77,10 @@ class Assigner:
         return None
 
     def _came_with_partner(self, task: Task, found: NodeTally) -> bool:
-        """Whether the node was chosen for this sidecar too. Its predecessor may still hold its generic resources."""
+        """Whether this is a sidecar that was planned for when its main task got this node, and may be assigned at once.
+
+        It may not if it avoids a service there, or if its predecessor still holds the generic resources that it
+        needs."""
         partner = self.snapshot.tasks.get(task.partner_id)
         is_listed = partner is not None and task.revision_id in partner.sidecars
         if not is_listed or found.conflicts(task.service_name, self.demand.avoid):
@@ -85,7 +88,9 @@ class Assigner:
         return found.choose(self.demand.resources) is not None
 
     def assign_as_successor(self, task: Task, is_suitable: Callable[[NodeTally], bool]) -> Change | None:
-        """Gives a task the place that its predecessor holds, or has left. None if the task does not fit there."""
+        """Assigns a task to its predecessor's node, with the resources that the predecessor holds or has released.
+
+        None if the task does not fit there."""
         if (leaving := self._predecessor_with_room(task, is_suitable)) is not None:
             return self._take_over(task, self.tallies[leaving.node_id], leaving)
         found = self.tallies.get(node_with_reserve(self.snapshot, task, self.demand.resources))
@@ -136,7 +141,7 @@ class Assigner:
         return [resource for each in (task, *sidecars) if each is not None for resource in each.resources]
 
     def _take_over(self, task: Task, found: NodeTally, leaving: Task) -> Change:
-        """Gives a task the place of its predecessor, so that it starts after that one has stopped."""
+        """Assigns a task to the node of its predecessor `leaving`, to start after the predecessor has stopped."""
         if task.desired_state == TASK_STATE_READY:
             return self.assign(task, found, leaving)
         if task.meta.created_index:

@@ -37,7 +37,7 @@ def break_deadlock(
 ) -> list[Change]:
     """Stops old tasks if two updates keep each other from their nodes.
 
-    It stops as few tasks as possible. `decided` is what the scheduler has just made of the `pending` tasks."""
+    It stops as few tasks as possible. `decided` is the scheduler's changes for the `pending` tasks in this step."""
     ways: list[list[Task]] = []
     for one, other in permutations(_blocked_updates(snapshot, pending, decided, cache), 2):
         if any(_in_the_way(snapshot, other, of=one)):
@@ -75,7 +75,8 @@ def _blocked_updates(
 
 
 def _in_the_way(snapshot: Snapshot, update: _Update, *, of: _Update) -> Iterator[list[Task]]:
-    """Yields the old tasks of `update` that alone keep the new task of `of` from a node, one list for each node."""
+    """Yields the old tasks of `update` that are the only obstacle for the new task of `of` on a node, one list per
+    node."""
     for old in update.old:
         node = snapshot.nodes[old.node_id]
         is_avoided = old.service_name in tally(snapshot, node).conflicts(of.new.service_name, of.spec.placement.avoid)
@@ -88,7 +89,7 @@ def _in_the_way(snapshot: Snapshot, update: _Update, *, of: _Update) -> Iterator
 
 
 def would_fit_without(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node, revision_id: str) -> bool:
-    """Whether only the tasks of a revision keep `task` from the node."""
+    """Whether `task` does not fit on the node now, but would if the tasks of this revision were gone."""
     demand, location = whole_demand(snapshot, task.service_id, spec), locate(snapshot, task, spec)
     only_node = task.node_id or (location.node_id if location and location.is_required else "")
     if only_node not in ("", node.id) or demand.static_refusal(node, Refusals()):

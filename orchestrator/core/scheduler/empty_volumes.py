@@ -17,8 +17,10 @@ from orchestrator.core.volumes.stranded import DataPlace, places_of
 
 
 def node_for_empty(snapshot: Snapshot, volume: Volume) -> Node | None:
-    """It prefers the node with the other data of these tasks, then one with room, one apart from their peers and other
-    replicas, and one without files under this name. None if no node can run them."""
+    """The node on which a volume's tasks should start with an empty volume. None if no node can run them.
+
+    It prefers the node with the other data of these tasks, then one with room. Next it prefers one without their other
+    replicas or quorum members, and one without files under this volume's name."""
     name, demands = volume.spec.name, demands_on(snapshot, volume)
     places = places_of(snapshot, name)
     left = {each.data.node_id for each in places}

@@ -54,7 +54,7 @@ from orchestrator.core.volumes.writers import OldWriters
 
 @dataclass
 class Group:
-    """The tasks of one revision."""
+    """Places the waiting tasks of one revision, each on the node with its slot's data if it has any."""
 
     assigner: Assigner
     sharing: Companions
@@ -93,7 +93,8 @@ class Group:
 
     @cached_property
     def _unreported(self) -> str:
-        """Why nobody knows yet where the revision's volumes are. Empty if all nodes have reported theirs."""
+        """Why the revision's tasks must wait after a recovery: a node has yet to report its volumes. Empty
+        otherwise."""
         has_volumes = any(local_volumes(self.snapshot, self.spec, with_fresh=False))
         awaited = awaited_node(self.snapshot) if has_volumes else None
         return "" if awaited is None else f"waits for {node_name(awaited)} to report its volumes after a recovery"
@@ -122,7 +123,9 @@ class Group:
         return changes
 
     def _place_all(self, tasks: Sequence[Task], *, may_have_data: bool = True) -> Iterable[Change]:
-        """Slots with data of their own come first, because the slots that share their volumes follow them."""
+        """Assigns each task to a node, or lets it wait.
+
+        Slots with data of their own come first, because the slots that share their volumes follow them."""
         free = []
         for task in sorted(tasks, key=lambda task: not task.node_id):
             location = self._locate(task) if may_have_data else None
@@ -148,9 +151,10 @@ class Group:
         return locate(self.snapshot, task, self.spec, self.now, new_primaries=self.new_primaries, shared_on=shared_on)
 
     def _linked_nodes(self, task: Task) -> list[str]:
-        """The ids of the nodes that suit the linked services best, as far as the revision's constraints allow them.
+        """The ids of the best nodes for a task that shares volumes with other services: the nodes where those run.
 
-        Replicas that share their files wait for the node that has them, because they would find others elsewhere."""
+        Only nodes that meet the revision's constraints are chosen. But replicas that share their files wait for the
+        node that has them, because another node would have different files."""
         linked, tallies, constraints = self.sharing.linked, self.cache.tallies, self.assigner.demand.constraints
         if (home := self.sharing.home_of_replicas) and home not in self.snapshot.nodes:
             return [home]
@@ -198,7 +202,8 @@ class Group:
         return why_missing(self.snapshot, task, self.spec, node) if is_up else None
 
     def _admit(self, tasks: Sequence[Task], changes: Iterable[Change]) -> Iterable[Change]:
-        """Passes on the changes, except assignments to nodes where the tasks must not start, or not use their volumes."""
+        """Yields the changes, but turns an assignment into a wait if the task must not start or use its volumes
+        there."""
         waiting = {task.id: task for task in tasks}
         for change in changes:
             if isinstance(change, Update) and isinstance(assigned := change.object, Task):
@@ -216,7 +221,7 @@ class Group:
             yield change
 
     def _why_not_there(self, assigned: Task) -> Waiting | None:
-        """The status of a task that something else has taken away from its anonymous volumes."""
+        """Why the task must wait, if it was assigned to another node than the one with its anonymous volumes."""
         for location in awaited_anonymous(self.snapshot, assigned, self.now):
             if location.node_id != assigned.node_id:
                 why = f"is not {self.snapshot.nodes.name_of(assigned.node_id)}, where it must run"

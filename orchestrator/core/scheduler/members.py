@@ -18,7 +18,7 @@ from orchestrator.core.volumes.homes import volumes_with_primary
 
 
 def destination_of(snapshot: Snapshot, member: QuorumMember) -> str:
-    """The node where the member will be when its move has ended. Empty if it has none yet."""
+    """The id of the node where a quorum's member will be when any move of it has ended. Empty if it has no node yet."""
     spec = member.service.spec
     for volume in volumes_with_primary(snapshot, spec.task, spec.name, member.slot):
         if node_id := volume.home.next_node_id or volume.home.node_id:
@@ -27,13 +27,13 @@ def destination_of(snapshot: Snapshot, member: QuorumMember) -> str:
 
 
 def destinations(snapshot: Snapshot, service: Service) -> dict[MemberId, str]:
-    """The destination of each slot of the service and of its peers."""
+    """The id of the node where each slot of the service, and of its quorum's other services, will be after any move."""
     members = (member for peer in peers_of(snapshot, service) for member in members_in(snapshot, peer))
     return {member.id: destination_of(snapshot, member) for member in members}
 
 
 class Crowds:
-    """Counts the members on each node and in each zone, `without` those that look for a node."""
+    """Counts the members of a quorum on each node and in each zone, leaving out those in `without`."""
 
     def __init__(self, snapshot: Snapshot, places: Mapping[MemberId, str], without: Iterable[MemberId]) -> None:
         left_out = set(without)
@@ -41,7 +41,7 @@ class Crowds:
         self._zones = Counter(filter(None, (zone_of(snapshot.nodes.get(id_)) for id_ in self._nodes.elements())))
 
     def at(self, node: Node) -> tuple[int, int]:
-        """The number of members on the node, and in its zone. A node without a zone is one by itself."""
+        """The number of members on the node, and in its zone. A node without a zone is its own zone."""
         return self._nodes[node.id], self._zones[zone_of(node)] or self._nodes[node.id]
 
 

@@ -1,7 +1,8 @@
-"""Keeps the room that moving volumes need on their targets from other tasks (`volumes.room`).
+"""Reserves resources on the target node of a moving volume for the tasks that will follow it (`volumes.room`).
 
-While a volume is still sent, its tasks run. Its room is then closed only to slots that run too, such as the others of a drained
-node. A slot without a task may take it, and the move is given up. Once the move stops its tasks, the room is closed to all.
+While a volume is still sent, its tasks run. The reservation then keeps out only slots that also still run, such as the
+others of a drained node. A slot without a running task may take the resources, and the move is then cancelled. Once the
+move stops its tasks, the reservation keeps out all others.
 """
 
 from collections.abc import Iterator, Sequence
@@ -24,13 +25,15 @@ from orchestrator.core.volumes.users import Users
 
 @dataclass
 class MoveRoom:
-    """The room of the slots that follow their volumes, during one step of the scheduler."""
+    """The resources reserved on target nodes for tasks whose volumes are moving, during one step of the scheduler."""
 
     snapshot: Snapshot
     faults: Faults
 
     def claims_against(self, tasks: Sequence[Task]) -> Iterator[Claim]:
-        """The room that these tasks must leave free. If they have arrived themselves, their room is theirs from now on."""
+        """Yields the reservations that these tasks must leave free.
+
+        If a task's own volumes have arrived, its reservation is dropped, so that it can use those resources."""
         if not self._arrivals:
             return
         own = {task.id for task in tasks}
@@ -51,6 +54,8 @@ class MoveRoom:
         return []
 
     def _may_run(self, arrival: Arrival) -> bool:
-        """Whether the target is available. The old task's constraints say nothing, because its successor may have others."""
+        """Whether the target node can take the arriving task.
+
+        The old task's constraints are ignored, because its successor may have others."""
         node, demand = self.snapshot.nodes.get(arrival.node_id), replace(arrival.need.demand, constraints=())
         return node is not None and not demand.static_refusal(node, Refusals(), has_data=True)

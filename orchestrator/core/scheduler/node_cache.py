@@ -1,7 +1,8 @@
 """The scheduler's cache between steps, so that placing a task need not look at every node.
 
-It holds the tally of each node, and the most recently used spread trees. If a node or one of its tasks changes, the next
-step counts this node again. A tree is updated when it is next used. An empty cache decides the same, only more slowly.
+It holds each node's *tally*, the count of its tasks and free resources, and the most recently used rankings of nodes
+(`SpreadTree`). If a node or one of its tasks changes, the next step counts this node again. A tree is updated when it
+is next used. An empty cache decides the same, only more slowly.
 
 Small services with the same placement share a tree. Their rankings differ only in the few nodes that have their tasks.
 """
@@ -26,7 +27,8 @@ STEP = "the scheduler"
 
 
 class Hold(NamedTuple):
-    """A claim that a tally counts, with the generic resources that it has got."""
+    """A reservation that is currently counted against a node's free resources, with the generic resources it has
+    got."""
 
     claim: Claim
     devices: list[GenericResource]
@@ -48,11 +50,14 @@ class NodeCache:
         self._touched.add(node_id)
 
     def touch_claims(self, snapshot: Snapshot, service_id: str) -> None:
-        """Marks the nodes of a changed service's exited tasks, because the service says whether their slots have claims."""
+        """Marks the nodes with exited tasks of a changed service to be counted again.
+
+        The service's spec decides whether an exited task's resources stay reserved for its successor."""
         self._touched.update(snapshot.tasks.nodes_with_exited(service_id))
 
     def touch_decided(self, snapshot: Snapshot, changes: Iterable[Change]) -> None:
-        """Marks the nodes that a round's changes concern before they are committed. `snapshot` is from before them."""
+        """Marks the nodes that a round's uncommitted changes affect to be counted again. `snapshot` lacks these
+        changes."""
         for change in changes:
             kind, id_ = key_of_change(change)
             if kind is kinds.SERVICE:
@@ -68,7 +73,8 @@ class NodeCache:
         return self._touched if self.tallies else snapshot.nodes.ids()
 
     def count(self, snapshot: Snapshot, faults: Faults = STRICT) -> None:
-        """Brings the tallies up to date. A node that cannot be counted gets no tasks."""
+        """Counts the tasks and free resources of each changed node again. A node that cannot be counted gets no
+        tasks."""
         for node_id in self._uncounted(snapshot):
             node, old = snapshot.nodes.get(node_id), self.tallies.get(node_id)
             new = None
@@ -99,7 +105,7 @@ class NodeCache:
             raise
 
     def changed(self, node_id: str, *service_ids: str) -> None:
-        """Records that the tally of the node has changed, and now has tasks of these services."""
+        """Records that the node's tasks or free resources have changed, and that it now has tasks of these services."""
         self.explanations.clear()
         if node_id in self.tallies:
             self.avoided.update(self.tallies[node_id].avoided)
@@ -109,7 +115,8 @@ class NodeCache:
             outdated.add(node_id)
 
     def hold(self, claim: Claim) -> Hold | None:
-        """Counts a claim in its node's tally. None if the node is gone, or others have taken that room meanwhile."""
+        """Subtracts a reservation from its node's free resources. None if the node is gone, or no longer has them
+        free."""
         found = self.tallies.get(claim.task.node_id)
         if found is None or (devices := found.hold(claim)) is None:
             return None
@@ -123,7 +130,7 @@ class NodeCache:
 
     @contextmanager
     def holding(self, claims: Iterable[Claim]) -> Iterator[None]:
-        """Counts the claims in the tallies during the block."""
+        """Subtracts these reservations from their nodes' free resources for the duration of the `with` block."""
         held = list(filter(None, map(self.hold, claims)))
         try:
             yield
@@ -132,7 +139,7 @@ class NodeCache:
                 self.release(hold)
 
     def put(self, found: NodeTally) -> None:
-        """Ranks a changed node again in the tree that was used last."""
+        """Ranks a changed node again in the ranking that `tree` returned last."""
         tree, outdated = next(reversed(self._trees.values()))
         tree.put(found)
         outdated.discard(found.node.id)

@@ -1,7 +1,7 @@
-"""Chooses nodes for tasks that no data holds on a node.
+"""Chooses nodes for tasks that are not tied to a node by their data.
 
 They spread over the suitable nodes (`spread`). The members of a quorum prefer nodes and zones without other members
-(`members`). A loose sidecar goes to a node with a task of its partner.
+(`members`). A sidecar that is not part of a pod goes to a node with a task of the service that it joins.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -47,7 +47,8 @@ class Placement:
             yield from self._place_alike(list(alike), ports)
 
     def place_beside(self, task: Task, partner: Service) -> Iterable[Change]:
-        """Assigns a loose sidecar to the node where most tasks of `partner` lack one."""
+        """Assigns a sidecar that is not part of a pod to the node where most tasks of the service `partner` lack
+        one."""
 
         def rank(found: NodeTally) -> tuple[int, str]:
             return found.by_revision.get(self.revision.id, 0) - found.by_service[partner.id], found.node.id
@@ -92,7 +93,8 @@ class Placement:
                 yield from self.assigner.wait(task, Waiting(why_not[key], TASK_CAUSE_NO_SUITABLE_NODE))
 
     def _place_apart(self, task: Task, request: PlacementRequest) -> Change | None:
-        """Assigns a member to the best of the nodes with the fewest other members. None if no node can run it."""
+        """Assigns a quorum's member to the best of the nodes with the fewest other members. None if no node can run
+        it."""
         crowds, unread = Crowds(self.snapshot, self.assigner.places, [member_id(task)]), Refusals()
         tree, last_resort = SpreadTree(request), failing_node(self.snapshot, task)
         suitable = [each for each in self.tallies.values() if not self.demand.static_refusal(each.node, unread)]

@@ -17,7 +17,8 @@ from orchestrator.core.store import Snapshot
 
 
 def node_with_reserve(snapshot: Snapshot, task: Task, wanted: Resources) -> str:
-    """The id of the node whose reserve an unplaced task may use. Empty if there is none."""
+    """The id of the node on which an unplaced task may use the memory that the host reserves for itself. Empty if
+    none."""
     placed = last_placed(snapshot, task)
     if placed is None or (last := pod_of_task(snapshot, placed)) is None:
         return ""
@@ -26,5 +27,5 @@ def node_with_reserve(snapshot: Snapshot, task: Task, wanted: Resources) -> str:
 
 
 def with_reserve(found: NodeTally) -> NodeTally:
-    """A copy of the tally for reading, in which the host's reserve counts as free."""
+    """A read-only copy of the node's tally that adds the host's reserved memory to the free memory."""
     return replace(found, memory_bytes=found.memory_bytes + found.node.description.memory_reserve_bytes)

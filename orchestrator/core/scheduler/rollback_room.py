@@ -1,8 +1,8 @@
-"""Keeps the room that an update has given up from other services until that update has ended, so that its rollback finds it.
+"""Reserves the resources that an update has freed until that update has ended, so that its rollback still fits.
 
-An update gives up room if its tasks reserve less than those before them, or drop a host port or a device. The update of a
-stack's service lasts as long as its release, and all services of that stack may take the room. So may any other update that
-has given up room itself, so that two updates never wait for each other.
+An update frees resources if its tasks reserve less than those before them, or drop a host port or a device. The update
+of a stack's service lasts as long as its release, and all services of that stack may use them. So may any other update
+that has freed resources itself, so that two updates never wait for each other.
 """
 
 from collections.abc import Iterator
@@ -22,13 +22,14 @@ from orchestrator.stacks.states import has_ever_served, has_outcome
 
 @dataclass
 class RollbackRoom:
-    """The room that unfinished updates have given up, during one step of the scheduler."""
+    """The resources that unfinished updates have freed and their rollbacks would need, during one step of the
+    scheduler."""
 
     snapshot: Snapshot
     faults: Faults
 
     def claims_against(self, revision: ServiceRevision) -> Iterator[Claim]:
-        """The room that the tasks of this revision must leave free."""
+        """Yields the reservations for rollbacks that the tasks of this revision must leave free."""
         if self._given_up and self._change_of(revision.spec) not in self._given_up:
             yield from (claim for _, claims in sorted(self._given_up.items()) for claim in claims)
 
@@ -52,7 +53,8 @@ class RollbackRoom:
 
     @cached_property
     def _releasing(self) -> dict[str, int]:
-        """The stacks with an unfinished release, each with the number of its last release that has served."""
+        """The stacks with an unfinished release, each with the number of its last release that was deployed
+        successfully."""
         releases = self.snapshot.releases
         stacks = {each.stack for each in releases if not has_outcome(each) and not each.HasField("rehearsal")}
         return {

@@ -11,10 +11,10 @@ all replicas on one node.
 Nodes that run other services with the same volumes come first, because the data is there. Nodes with services that
 should stay apart from this one come last. After that, volumes with copies prefer the node of the others in their stack.
 
-If the revision keeps failing on a node, each failure there counts like a task. Otherwise a broken node would attract all tasks:
-they exit there at once, so the node always looks empty. But failures count for no more than that. If a service fails
-everywhere, for example while its database is down, its tasks must not gather on the node with the fewest failures. A slot
-that keeps failing on one node tries another.
+If the revision keeps failing on a node, each failure adds one to that node's number of tasks. Otherwise a broken node
+would attract all tasks: they exit there at once, so the node always looks empty. But failures weigh no more than that.
+If a service fails everywhere, for example while its database is down, its tasks must not gather on the node with the
+fewest failures. A slot that keeps failing on one node tries another.
 
 Choosing a node costs O(branches + log nodes), and so does a change of one node.
 
@@ -60,13 +60,16 @@ def failing_node(snapshot: Snapshot, task: Task) -> str:
 
 
 def branches_of(node: Node, preferences: Sequence[str]) -> list[BranchKey]:
-    """The branches that contain the node, from the widest to the narrowest."""
+    """The groups that the node is in by these placement preferences, widest first: for example its zone, then its
+    rack."""
     values = tuple(attribute(node, key) for key in preferences)
     return [values[: depth + 1] for depth in range(len(values))]
 
 
 class Spread:
-    """The tasks of one service in the tree. `node_ids` has the node of each task."""
+    """Counts one service's tasks on each node and in each branch of its placement preferences, such as a zone.
+
+    `node_ids` has the node of each task."""
 
     def __init__(self, snapshot: Snapshot, preferences: Sequence[str], node_ids: Iterable[str]) -> None:
         self._preferences = list(preferences)
@@ -115,7 +118,8 @@ class _Branch:
 
 
 class SpreadTree:
-    """The nodes that can run the tasks of one revision. `put` a node again after its tally has changed."""
+    """Ranks the nodes that can run the tasks of one revision. `put` a node again after its tasks or resources
+    change."""
 
     def __init__(self, request: PlacementRequest) -> None:
         self.request = request

@@ -1,11 +1,12 @@
 """Assigns PENDING tasks to nodes.
 
-The scheduler groups tasks by revision, and filters the nodes once for each group. `group` brings each task back to its data,
-`placement` chooses nodes for the others, and `assignment` gives a task its node. If a task's predecessor has exited, the slot
-still claims its place (`successors`), and the room for a rollback (`rollback_room`).
+The scheduler groups tasks by revision, and filters the nodes once for each group. `group` brings each task back to its
+data, `placement` chooses nodes for the others, and `assignment` gives a task its node. If a task's predecessor has
+exited, its resources stay reserved for the slot (`successors`). Resources that a rollback would need stay reserved too
+(`rollback_room`).
 
-The main task of a pod is placed with the volumes, constraints and reservations of all its sidecars, which come first in the
-next step. Loose sidecars are placed last, so their partners have nodes.
+The main task of a pod is placed with the volumes, constraints and reservations of all its sidecars, which come first in
+the next step. Sidecars that are not part of a pod are placed last, so that the tasks that they join have nodes.
 """
 
 from collections.abc import Iterable, Mapping
@@ -97,7 +98,7 @@ def step(
 
 
 def _groups(snapshot: Snapshot, waiting: Iterable[Task], faults: Faults) -> Groups:
-    """The tasks that are alike, with their revision, in the order in which they are placed."""
+    """Groups the waiting tasks by revision and sidecars, in the order in which the groups are placed."""
     by_pod: dict[tuple[str, ...], list[Task]] = {}
     for task in sorted(waiting, key=_order):
         by_pod.setdefault((task.revision_id, *task.sidecars), []).append(task)

@@ -1,7 +1,7 @@
-"""Holds the claims of slots during one step of the scheduler, until their new tasks have had their turn (`queries.claims`).
+"""Reserves the resources of an exited task for its successor, during one step of the scheduler (`queries.claims`).
 
-These tasks get an early turn. If one finds no place even then, its claim ends, so that no room stays empty for a task that
-cannot use it.
+Such a reservation is a *claim*. Successors with a claim are placed first. If one finds no node even then, its claim
+ends, so that no resources stay unused for a task that cannot use them.
 """
 
 from collections.abc import Iterable, Sequence
@@ -20,16 +20,16 @@ type Groups = Sequence[tuple[ServiceRevision, list[Task]]]
 
 @dataclass
 class Successors:
-    """The waiting tasks whose slots have a claim."""
+    """The waiting tasks for which their predecessors' resources are reserved."""
 
     snapshot: Snapshot
     cache: NodeCache
     held: dict[str, Hold] = field(default_factory=dict)  # by the id of the successor
 
     def hold_claims(self, groups: Groups, faults: Faults) -> Groups:
-        """Counts the claims in the tallies, and returns the tasks with an early turn.
+        """Reserves the resources of each slot's exited task, and returns the tasks that must be placed first.
 
-        That includes sidecars, because no tally counts the room that their partners have found for them."""
+        Those include sidecars, because nothing reserves the resources that their main tasks have found for them."""
         claims: dict[str, Claim] = {}
         for revision, tasks in groups:
             with faults.guard(STEP, kinds.SERVICE, revision.service_id):
@@ -43,7 +43,7 @@ class Successors:
         return [(whole, [each for each in tasks if each.id in self.held or each.partner_id]) for whole, tasks in groups]
 
     def _usable_claims(self, revision: ServiceRevision, tasks: Iterable[Task]) -> dict[str, Claim]:
-        """The claims to nodes that may still run the tasks."""
+        """The reservations of these tasks, by task id, except those on nodes that can no longer run them."""
         claims = {task.id: claim for task in tasks if (claim := claim_for(self.snapshot, task))}
         if not claims:
             return {}
@@ -56,7 +56,9 @@ class Successors:
         }
 
     def release_claims(self, tasks: Iterable[Task]) -> None:
-        """Frees the room for the turn of these tasks. A pod cannot use its room before its old sidecars have stopped."""
+        """Frees the resources that are reserved for these tasks, just before they are placed.
+
+        A pod's reservation stays until its old sidecars have stopped."""
         for task in tasks:
             if task.id in self.held and self.held[task.id].claim.is_whole:
                 self.cache.release(self.held.pop(task.id))

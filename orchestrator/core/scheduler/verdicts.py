@@ -26,7 +26,9 @@ class PlacementVerdict:
 
 
 def verdicts(snapshot: Snapshot, service: Service, revision: ServiceRevision, now: float) -> Sequence[PlacementVerdict]:
-    """One verdict for each node, in the order of their ids. `now` is the wall-clock time."""
+    """Says for each node whether it can take another task of the service, and if not, why. Sorted by node id.
+
+    `now` is the wall-clock time."""
     demand = whole_demand(snapshot, service.id, revision.spec.task)
     ports = [port for port in service.spec.ports if port.mode == PUBLISH_MODE_HOST and port.published_port]
     another = Task(service_id=service.id, service_name=service.spec.name, revision_id=revision.id, host_ports=ports)

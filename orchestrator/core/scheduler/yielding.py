@@ -1,7 +1,8 @@
 """Stops tasks with low `priority`, because they must never keep another task from a node. Pure.
 
-Their reservations of CPUs and memory do not count, because nodes give them only what others leave (`agent.runtime.order`).
-GPUs and other generic resources cannot be divided that way. So these tasks are placed last, and stop if another needs theirs.
+The scheduler ignores their reservations of CPUs and memory, because nodes give them only what others leave
+(`agent.runtime.order`). GPUs and other generic resources cannot be divided that way. So these tasks are placed last,
+and stop if another needs theirs.
 """
 
 from collections.abc import Iterable

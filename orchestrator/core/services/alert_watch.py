@@ -1,6 +1,7 @@
-"""Reads the watch that an update or a canary has if its stack has release conditions. Pure.
+"""Reads the alert watch: the period in which Prometheus alerts can fail an update or a canary. Pure.
 
-`controllers.alert_judging` explains it. The controllers note when all new tasks run, and await the judge's verdict.
+A *release condition* is an alert with `fails_release`. An update or canary is watched if its stack has one. The
+controllers record when all new tasks run. They then wait for the verdict of `controllers.alert_judging`, the judge.
 """
 
 from math import inf
@@ -37,19 +38,21 @@ class Condition(NamedTuple):
 
 
 def watch_of(service: Service) -> AlertWatch:
-    """The watch of the service's canary if it has one, else of its update."""
+    """The alert watch of the service's canary if it has one, else that of its update."""
     return service.canary.alert_watch if service.HasField("canary") else service.update_status.alert_watch
 
 
 def is_on_trial(service: Service) -> bool:
-    """Whether the service has an update or a canary that has neither failed nor got a verdict. Rollbacks get none."""
+    """Whether the service has an update or a canary that has neither failed nor got a verdict from the alerts.
+
+    A rollback never gets a verdict."""
     is_updating = service.update_status.state == types.UPDATE_STATE_UPDATING
     is_open = not service.canary.failure if service.HasField("canary") else is_updating
     return is_open and not (watch_of(service).HasField("verdict") or service.removing or service.stopped)
 
 
 def awaited_conditions(snapshot: Snapshot, service: Service) -> list[Condition]:
-    """The release conditions that have yet to judge the service: those of its whole stack."""
+    """The alerts that can still fail the service's update or canary. They may belong to any service of its stack."""
     config = service.spec.update
     can_fail = config.failure_action != types.FAILURE_ACTION_CONTINUE and config.max_failure_ratio < 1
     if not (is_on_trial(service) and can_fail) or is_job(service.spec) or main_of(snapshot, service.id) is not None:
@@ -63,7 +66,9 @@ def awaited_conditions(snapshot: Snapshot, service: Service) -> list[Condition]:
 
 
 def latest_end(service: Service, conditions: list[Condition]) -> float:
-    """When the watch ends at the latest. An expression that begins to hold at its regular end can still fire before."""
+    """The wall-clock time at which the alert watch ends at the latest. Infinite until all new tasks run.
+
+    It allows twice the longest alert duration. So an alert that becomes pending at the regular end can still fire."""
     watch = watch_of(service)
     if not watch.HasField("replaced_at"):
         return inf
@@ -71,9 +76,10 @@ def latest_end(service: Service, conditions: list[Condition]) -> float:
 
 
 def await_verdict(snapshot: Snapshot, service: Service, now: float) -> float | None:
-    """Advances the watch of `service`, which must be a copy, and whose new tasks all run.
+    """Starts the alert watch, or ends it if no verdict has come in time. Call it when all new tasks run.
 
-    Returns until when to wait for the judge, or None if the watch is over."""
+    It changes `service`, which must be a copy. Returns until when to wait for the verdict, or None if the watch is
+    over."""
     if not (conditions := awaited_conditions(snapshot, service)):
         return None
     watch = watch_of(service)
@@ -87,7 +93,7 @@ def await_verdict(snapshot: Snapshot, service: Service, now: float) -> float | N
 
 
 def why_watched(snapshot: Snapshot, service: Service) -> str:
-    """What an update or a canary waits for once its new tasks run. Empty if it does not wait for release conditions."""
+    """Says for which alerts an update or a canary waits once its new tasks run. Empty if it waits for none."""
     if not watch_of(service).HasField("replaced_at") or not (conditions := awaited_conditions(snapshot, service)):
         return ""
     longest = max(each.duration for each in conditions)
@@ -97,6 +103,6 @@ def why_watched(snapshot: Snapshot, service: Service) -> str:
 
 
 def why_unjudged(service: Service) -> str:
-    """Empty unless the last update or the canary has passed without the judgement of a release condition."""
+    """Says why the alerts could not be evaluated, if the last update or the canary passed without them. Else empty."""
     reason = watch_of(service).unjudged
     return reason and f"the release conditions could not judge {service.spec.name}: {reason}"

@@ -29,8 +29,9 @@ _UNFINISHED = (
 def as_canary(
     snapshot: Snapshot, service: types.Service, update: Sequence[Change], request: UpdateServiceRequest, now: float
 ) -> Admitted:
-    """Turns the changes of an update into those that give its new revision to a canary. Other settings, such as labels,
-    change as usual. Raises InvalidArgument, FailedPrecondition."""
+    """Rewrites the changes of an update, so that only canary tasks get the new revision.
+
+    Settings outside the task spec, such as labels, change as usual. Raises InvalidArgument, FailedPrecondition."""
     after = snapshot.with_changes(update)
     updated = after.services[service.id]
     revision = after.revisions[updated.revision_id]

@@ -65,9 +65,9 @@ def update_service(
 ) -> Admitted:
     """Returns the changes that give a service a new spec, and a new revision if its task spec changes.
 
-    `is_rollback`: it returns to an earlier spec. The other arguments and the errors are as in `create_service`.
-    Also raises Conflict (the service changed since it was read), FailedPrecondition (it is being removed), InvalidArgument
-    (name or mode changed)."""
+    `is_rollback`: the service returns to an earlier spec. The other arguments and the errors are as in
+    `create_service`. Also raises Conflict (the service changed since it was read), FailedPrecondition (it is being
+    removed), InvalidArgument (name or mode changed)."""
     check_updatable(service, version)
     if service.spec.task.HasField("one_off"):
         raise FailedPrecondition(
@@ -115,9 +115,10 @@ def update_service(
 
 
 def _update_record(old: types_pb2.Service, new: types_pb2.Service, *, is_rollback: bool) -> None:
-    """Keeps the migration from examining a spec that this release has written.
+    """Updates `new.earlier_role`, the role (such as database) that a swarm upgrade recorded for an older service.
 
-    A record that a label has ended goes with the next change. Until then, a rollback of that label brings it back."""
+    It marks the new spec as examined, so that the migration skips it. If a label has overridden the recorded role, the
+    next change deletes the record. Until then, a rollback of that label brings the role back."""
     if new.spec == old.spec or old.created_by_level >= FIRST_LEVEL:
         return
     if not is_rollback and record_in_force(old.earlier_role, old.spec) != old.earlier_role:
@@ -129,7 +130,7 @@ def _update_record(old: types_pb2.Service, new: types_pb2.Service, *, is_rollbac
 def scale_sidecars(
     snapshot: Snapshot, service: types_pb2.Service, spec: types_pb2.ServiceSpec, update: Admitted
 ) -> Admitted:
-    """Completes an update of one service to `spec`, so that its pod keeps one number of replicas. Raises as the gate does."""
+    """Extends an update, so that the service's sidecars get the same number of replicas. Raises as `admit` does."""
     if spec.mode == service.spec.mode:
         return update
     changes, warnings = list(update.changes), list(update.warnings)
@@ -144,7 +145,10 @@ def scale_sidecars(
 
 
 def remove_service(snapshot: Snapshot, service: types_pb2.Service) -> list[Change]:
-    """Marks a service for removal, and closes its guarded paths. The reaper stops its tasks and then removes it."""
+    """Marks a service for removal. The reaper stops its tasks and then removes it.
+
+    The paths that it protected with `basic-auth`, `allow` or `login` are closed, so that no other route exposes
+    them."""
     if service.removing:
         return []
     changed = copy_of(service)

@@ -1,7 +1,7 @@
 """Finds the services of a stack that use another one: they depend on it, or name its address. Pure.
 
-A release asks this for each of its services, and writes one between two questions. So the table of services has an index of
-their settings, and a config, which may be large, is searched only once.
+A release asks this for each of its services, and the snapshot changes between two calls. So the table of services has
+an index of their settings, and a config, which may be large, is searched only once.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -17,7 +17,9 @@ from orchestrator.core.store.tables import ServiceTable, Table
 
 
 class _Mentions:
-    """What the configs of one table mention. It learns of a config when it sees a service that mounts it, and only grows."""
+    """An index of the hosts and ports that the configs of one table name in their contents.
+
+    A config is added when `learn` first sees a service that mounts it. Nothing is ever removed."""
 
     def __init__(self) -> None:
         self.by_host: dict[str, dict[str, Collection[int]]] = {}  # the ports, by the id of the config

@@ -1,6 +1,7 @@
-"""Closes the guarded paths of a removed service, and drops closed routes that are no longer needed. Pure.
+"""Closes the protected paths of a removed service, and drops closed routes that are no longer needed. Pure.
 
-`swarm.specs.https.closed` says what a closed route is.
+A closed route refuses all requests. Without it, a path that had `basic-auth`, `allow` or `login` would fall to its
+*parent*, the route with a shorter prefix. `swarm.specs.https.closed` has the details.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -16,9 +17,10 @@ from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, m
 
 
 def close_paths(snapshot: Snapshot, removed: Service) -> list[Change]:
-    """The changes of other services that follow the removal of a service in its transaction.
+    """Gives other services closed routes for the protected paths of a removed service, in the same transaction.
 
-    A preview gives its domain back, or the wildcard of all previews would collect one closed route for each."""
+    The removal of a preview closes no path outside its own stack. Otherwise the service with the wildcard domain of all
+    previews would collect one closed route for each."""
     others = [each for each in snapshot.services.routed() if each.id != removed.id]
     left = [route for each in others for route in each.spec.routes]
     closed = closing(RouteTable([*left, *removed.spec.routes]), left)
@@ -41,7 +43,7 @@ def closed_notes(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[str]
 
 
 def yielded_paths(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
-    """Takes the closed routes that `spec` names from other services, for the transaction that writes it."""
+    """Removes the closed routes of other services whose paths `spec` now serves. Commit this together with `spec`."""
     named, changes = set(map(prefix_of, spec.routes)), list[Change]()
     for service in snapshot.services.with_domains(route.domain for route in spec.routes):
         if service.spec.name != spec.name:
@@ -53,9 +55,9 @@ def yielded_paths(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
 
 
 def without_orphans(snapshot: Snapshot, changes: list[Change]) -> list[Change]:
-    """Adds the changes that drop the closed routes whose parent is gone.
+    """Adds the changes that drop each closed route whose path no other route would serve any more.
 
-    The steps of a deployment must not do that, because a parent may be on its way to another service."""
+    The steps of a deployment must not do that, because that other route may just be moving between services."""
     if not changes or not any(is_closed(route) for each in snapshot.services.routed() for route in each.spec.routes):
         return changes
     routed = snapshot.with_changes(changes).services.routed()

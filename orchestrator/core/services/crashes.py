@@ -1,7 +1,8 @@
 """Recognizes crash loops from the history of a service's slots, for findings, updates and releases. Pure.
 
-A loop alternates between a running task and none. So nothing here depends on which of the two holds at the moment: a loop
-lasts until a task has clearly outlived the ones that crashed. So its finding keeps its kind and its severity.
+A loop alternates between a running task and none. So the result does not depend on whether a task runs at the moment. A
+loop lasts until a task has run clearly longer than those that crashed. This keeps the kind and the severity of its
+finding in `status` stable.
 """
 
 import signal
@@ -43,7 +44,7 @@ class Loop(NamedTuple):
 
 
 def crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) -> Loop | None:
-    """The loop of the first slot that has one. `now` is the wall-clock time."""
+    """The crash loop of the first slot that has one, or None. `now` is the wall-clock time."""
     for slot in _troubled_slots(tasks):
         for task in filter(is_wanted, slot):
             if _fails_in_a_row(service, task, slot, now) or _crashes_again_and_again(task, slot, now):
@@ -54,13 +55,15 @@ def crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) 
 
 
 def loop_began(service: types.Service, tasks: Sequence[types.Task], now: float) -> float:
-    """The wall-clock time of the first crash of the loops, as far as their slots still have it. 0 if there is none."""
+    """The wall-clock time of the earliest crash of any crash loop that the task history still has. 0 without a loop."""
     looping = (slot for slot in _troubled_slots(tasks) if crash_loop(service, slot, now))
     return min(filter(None, map(_first_crash_at, looping)), default=0.0)
 
 
 def last_crash(snapshot: Snapshot, service: types.Service, now: float) -> types.Task | None:
-    """The task that crashed last, if the current revision is in a loop by a fault of its own. Otherwise None."""
+    """The task that crashed last, if the current revision is in a crash loop.
+
+    None if there is no loop, or if the cause lies outside the task, such as a restart of its host."""
     if is_job(service.spec) or not snapshot.tasks.failures(service.revision_id, now - CRASH_WINDOW, now):
         return None
     tasks = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id]
@@ -69,7 +72,7 @@ def last_crash(snapshot: Snapshot, service: types.Service, now: float) -> types.
 
 
 def has_steady_task(tasks: Sequence[types.Task], now: float) -> bool:
-    """Whether a task runs that is no part of a loop, because it replaces none that has exited recently."""
+    """Whether a task runs in a slot in which no task has exited within the last `CRASH_WINDOW` seconds."""
     exited = set[SlotKey]()
     for task in tasks:
         if exited_by_itself(task) and _exited_at(task) > now - CRASH_WINDOW:
@@ -80,7 +83,9 @@ def has_steady_task(tasks: Sequence[types.Task], now: float) -> bool:
 
 
 def late_crashes(service: types.Service, tasks: Sequence[types.Task], now: float) -> list[types.Task]:
-    """The tasks that crashed after a while, the newest last. Empty if they are few, or belong to a loop."""
+    """The tasks that crashed within `RESTART_WINDOW` after they had run for `STABLE_AFTER` seconds, the newest last.
+
+    Empty if there are fewer than `CRASHES`, or if they are a crash loop or may still become one."""
     crashed = [
         task
         for task in tasks
@@ -164,7 +169,7 @@ def _is_loop(crashed: Slot) -> bool:
 
 
 def _repeats(first: types.Task, second: types.Task) -> bool:
-    """Whether two crashes are enough. A slow loop would need minutes for its third one."""
+    """Whether two crashes with the same exit code already show a loop. A slow loop needs minutes for a third crash."""
     ended = second.status.container
     may_be_killed = ended.exit_code in STOP_CODES and not ended.out_of_memory
     is_alike = ended.exit_code == first.status.container.exit_code

@@ -1,7 +1,8 @@
-"""Says which version of a service has opened its data, and whether an earlier one may return. Pure.
+"""Says which version of a service last wrote to its data, and whether a rollback to an earlier one is safe. Pure.
 
-A new version of a database may convert its files, and the old one may then fail on them. An undeclared service may be a
-database too, unless its node has seen that it only added files. An application's files have no such format.
+A new version of a database may convert its files, and the old version may then fail on them. A service is *undeclared*
+if nothing shows whether it is a database or an application. It gets the same care as a database, unless its node has
+seen that it only added files. Any version of an application can read its files.
 """
 
 from collections.abc import Sequence
@@ -26,7 +27,7 @@ def may_be_database(spec: types.ServiceSpec) -> bool:
 
 
 def may_convert_data(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether the service has data, and is a database or undeclared."""
+    """Whether a new version might convert the service's files: it has data, and is not known to be an application."""
     return has_data(snapshot, service) and not role_of(snapshot, service).is_application
 
 
@@ -36,12 +37,13 @@ def removed_databases(snapshot: Snapshot, stack: str) -> list[types.ServiceSpec]
 
 
 def renamed_from(snapshot: Snapshot, spec: types.ServiceSpec) -> types.ServiceSpec | None:
+    """The spec of the last removed database of the stack that had the same data as `spec`. None if there is none."""
     removed = removed_databases(snapshot, spec.labels.get(STACK_LABEL, ""))
     return next((each for each in removed if common_data(each, spec)), None)
 
 
 def opened_revision(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
-    """A revision of the version that may have written last. The current one, if that holds for any slot."""
+    """The revision that may have written to the service's data last. If slots differ, the current or newest one."""
     slots = (_opened_by(snapshot, service, tasks) for _, tasks in snapshot.tasks.slots(service.id))
     return max(filter(None, slots), key=lambda each: (each.id == service.revision_id, each.number), default=None)
 
@@ -49,8 +51,8 @@ def opened_revision(snapshot: Snapshot, service: types.Service) -> types.Service
 def _opened_by(snapshot: Snapshot, service: types.Service, slot: Sequence[types.Task]) -> types.ServiceRevision | None:
     """The revision that may have written last in this slot, or None.
 
-    Among the revisions of one version, it prefers one that became ready. A version that was given up does not count if it
-    only added files and never became ready, or if an older task has outlasted it."""
+    Among the revisions of one version, it prefers one that became ready. It skips a task that only added files and
+    never became ready. It also skips a task of an abandoned revision if an older task kept running after it."""
     last = None
     for task in reversed(slot):
         revision = snapshot.revisions.get(task.revision_id)
@@ -68,7 +70,9 @@ def _opened_by(snapshot: Snapshot, service: types.Service, slot: Sequence[types.
 
 
 def may_have_written(task: types.Task) -> bool:
-    """Whether it may have started, unless its node has found the files as they were. Databases convert before they listen."""
+    """Whether the task may have changed its data. The node's comparison of the files decides, if there is one.
+
+    Otherwise any task that may have started may have written, because databases convert files before they listen."""
     status = task.status
     if status.data:
         return status.data == types.DATA_OUTCOME_CHANGED
@@ -80,7 +84,7 @@ def may_have_written(task: types.Task) -> bool:
 
 
 def was_outlasted(task: types.Task, slot: Sequence[types.Task]) -> bool:
-    """Whether the task started first and ended, while an older task of its slot kept running and writing."""
+    """Whether the task has ended while an older task of its slot kept running, as after a failed start-first update."""
     ended_at = seconds_of(task.status.recorded_at)
     older = (each for each in slot[: slot.index(task)] if each.status.HasField("running_since"))
     return is_ended(task) and any(
@@ -91,7 +95,7 @@ def was_outlasted(task: types.Task, slot: Sequence[types.Task]) -> bool:
 
 
 def has_only_added_since(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
-    """Whether in each slot, all tasks since the last one of this version have only added files."""
+    """Whether the tasks since the last one with the version of `earlier` have only added files, in every slot."""
     for _, slot in snapshot.tasks.slots(service.id):
         for task in filter(may_have_written, reversed(slot)):
             revision = snapshot.revisions.get(task.revision_id)
@@ -103,7 +107,7 @@ def has_only_added_since(snapshot: Snapshot, service: types.Service, earlier: ty
 
 
 def has_been_ready(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether the current revision has opened the data, and became ready on it."""
+    """Whether a task of the current revision has become ready on the service's data."""
     own = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)
     began = seconds_of(service.update_status.started_at)  # a rollback returns to a revision that has old tasks
     return any(
@@ -114,7 +118,8 @@ def has_been_ready(snapshot: Snapshot, service: types.Service) -> bool:
 def was_ready(task: types.Task, spec: types.ServiceSpec) -> bool:
     """Whether the task became ready on its data.
 
-    A task without checks and ports counts as running at once, so one that exits early shows nothing."""
+    A task without checks and ports is reported as running at once. So it must not have exited within the monitor
+    period."""
     if task.status.data in (types.DATA_OUTCOME_UNCHANGED, types.DATA_OUTCOME_RESTORED):
         return False  # it left no trace
     container = spec.task.container
@@ -125,13 +130,15 @@ def was_ready(task: types.Task, spec: types.ServiceSpec) -> bool:
 
 
 def has_opened_data(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether `opened_revision` is the current one."""
+    """Whether the current revision may have been the last to write to the service's data."""
     opened = opened_revision(snapshot, service)
     return opened is not None and opened.id == service.revision_id
 
 
 def is_other_version(one: types.ServiceSpec, other: types.ServiceSpec) -> bool:
-    """Whether the two would run different programs on the same data. Other settings, such as variables, change no format."""
+    """Whether the two specs run a different image or command on the same data.
+
+    Other settings, such as variables, do not change the format of the data."""
     first, second = one.task.container, other.task.container
     is_pinned = first.image_digest and second.image_digest
     is_same_image = first.image_digest == second.image_digest if is_pinned else first.image == second.image
@@ -145,7 +152,7 @@ def _keeps_files(one: types.ServiceSpec, other: types.ServiceSpec) -> bool:
 
 
 def endangers_data(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
-    """Whether a return to `earlier` would give it data that the current version may have converted."""
+    """Whether a rollback to `earlier` would start it on data that the current version may have converted."""
     return (
         is_other_version(service.spec, earlier)
         and may_convert_data(snapshot, service)

@@ -1,13 +1,11 @@
-"""Tells a change of a service from the changes that others made after it. Pure.
+"""Separates one command's change of a service from the changes that other commands made after it. Pure.
 
 Each command and each requested release that changes a spec leaves an `Edit` on the service: who changed which settings.
-Automatic rollbacks leave none. An `OwnChange` is one command's or one release's view of these edits. Its settings are
+Automatic rollbacks leave none. An `OwnChange` is one command's or one release's view of these edits.
 
-* *overtaken* if a later edit has changed one of them,
-* *undone* if an automatic rollback has,
-* and otherwise in place, whatever was changed beside them.
-
-Waits and rollbacks both decide by this.
+The change is *overtaken* if a later edit has changed one of its settings. It is *undone* if an automatic rollback has
+done that. Otherwise it is still in effect, even if other settings have changed. Commands that wait for an update use
+this, and so do rollbacks.
 """
 
 from collections.abc import Iterable, Sequence
@@ -39,13 +37,16 @@ class OwnChange:
     later: Sequence[Edit] = ()
 
     def overtaken(self) -> str:
-        """Says who has changed one of its settings. Empty if nobody has. A second restart does what the first one asked."""
+        """Says who has changed one of this change's settings since. Empty if nobody has.
+
+        A later restart is ignored, because it also does what an earlier restart asked for."""
         for edit in self.later:
             if lost := self.settings.intersection(edit.settings) - {RESTART}:
                 return described(edit, lost, self.service)
         return ""
 
     def is_undone(self, snapshot: Snapshot) -> bool:
+        """Whether a rollback, and not a later edit, has reverted one of this change's settings."""
         written = snapshot.revisions.get(self.revision_id)
         if written is None or written.id == self.service.revision_id:
             return False
@@ -56,7 +57,8 @@ class OwnChange:
 def change_at(service: Service, version: int, revision_id: str = "") -> OwnChange:
     """The change of the command that left the service at `version`, and at `revision_id` if that is known.
 
-    A command that changed no setting joins the change before it, unless a rollback had replaced that one's revision."""
+    If the command changed no setting, this returns the change before it, unless a rollback had replaced that
+    revision."""
     own = _last_before(service, version)
     if own is None or revision_id not in ("", own.revision_id):
         own = Edit()
@@ -65,7 +67,7 @@ def change_at(service: Service, version: int, revision_id: str = "") -> OwnChang
 
 
 def change_by(snapshot: Snapshot, release: Release, service: Service) -> OwnChange:
-    """The change of a release. It includes what earlier releases have changed, if none of them has served."""
+    """The change that a release made to the service. It includes the changes since the last release that succeeded."""
     earlier = (each for each in snapshot.releases.named(release.stack) if each.number < release.number)
     served = max((each.number for each in earlier if has_ever_served(each)), default=0)
     own = [edit for edit in service.edits if served < edit.release <= release.number]
@@ -76,14 +78,15 @@ def change_by(snapshot: Snapshot, release: Release, service: Service) -> OwnChan
 
 
 def commands_since(service: Service, index: int) -> list[Edit]:
-    """The edits that are not those of a release, from an index of the log on."""
+    """The edits from this Raft log index on that commands made outside a release."""
     return [edit for edit in service.edits if edit.index >= index and not edit.release]
 
 
 def after_first_change(service: Service, served: ServiceSpec) -> set[str]:
-    """Returns the settings of the later edits among those that make the tasks differ from `served`.
+    """Of the settings in which the tasks differ from `served`, returns those that follow-up edits have changed.
 
-    An edit counts if it came after the first of those edits, and after any of them that a release made."""
+    It looks at the last edit of each differing setting. It leaves out the earliest of these edits, and everything up to
+    the last one that a release made."""
     differing = changed_in_tasks(served, service.spec)
     later: set[str] = set()
     for edit in reversed(service.edits):
@@ -100,9 +103,10 @@ def settings_of(edits: Iterable[Edit]) -> set[str]:
 
 
 def settings_of_others(snapshot: Snapshot, service: Service, user: str) -> set[str]:
-    """The settings that another user has changed last, and still answers for.
+    """The names of the settings whose last edit was not by `user`. A rollback by `user` keeps them.
 
-    Nobody answers for those of a release that a command has superseded: its own rollback changes nothing."""
+    It leaves out the edits of the last release if a command has superseded it, because the rollback of that release
+    changes nothing."""
     last = snapshot.releases.last_of(service)
     abandoned = last.number if last and last.state == RELEASE_STATE_SUPERSEDED else None
     edits = {name: edit for edit in service.edits for name in edit.settings}
@@ -121,7 +125,7 @@ def described(edit: Edit, settings: Iterable[str], service: Service) -> str:
 
 
 def with_edits(snapshot: Snapshot, changes: Iterable[Change], user: str = "", release: int = 0) -> list[Change]:
-    """The same changes, in which each service with another spec has one more edit."""
+    """The same changes, but each service whose spec changes also records an `Edit`: who changed which settings."""
 
     def noted(change: Change) -> Change:
         if not (isinstance(change, Update) and isinstance(change.object, Service)):
@@ -142,7 +146,7 @@ def with_edits(snapshot: Snapshot, changes: Iterable[Change], user: str = "", re
 
 
 def _least_needed(edits: Sequence[Edit]) -> int:
-    """The place of the oldest edit whose settings were all changed again, or else of the oldest one."""
+    """The index of the oldest edit whose settings were all changed again, or else of the oldest edit."""
     covered = (place for place, edit in enumerate(edits) if settings_of(edits[place + 1 :]).issuperset(edit.settings))
     return next(covered, 0)
 
@@ -166,7 +170,7 @@ def note_failure(service: Service, version: int, user: str, now: float) -> list[
 
 
 def own_failure(service: Service, user: str, now: float) -> Edit | None:
-    """The edit of the user's last command, if that has just failed."""
+    """The edit of the user's last command, if that has failed within the last `FAILURE_MEMORY` seconds."""
     failed = (edit for edit in service.edits if edit.user == user and edit.HasField("failed_at"))
     return next((edit for edit in failed if now < seconds_of(edit.failed_at) + FAILURE_MEMORY), None)
 

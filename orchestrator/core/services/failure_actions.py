@@ -24,7 +24,9 @@ from orchestrator.core.store import Change, Snapshot, copy_of
 def after_failure(
     snapshot: Snapshot, service: types.Service, reason: str, now: float, *, ids: IdSource, has_old_spec: bool
 ) -> types.Service:
-    """The changed service. `has_old_spec`: the tasks from before the update had another spec, and not only other ports."""
+    """Returns a copy of the service that rolls back or is paused, as its failure action and its data allow.
+
+    `has_old_spec`: the update changed the task spec, and not only the ports."""
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         return paused(snapshot, service, reason, now)
     previous = rollback_target(snapshot, service)
@@ -47,9 +49,10 @@ def after_failure(
 def keeping_later_edits(
     snapshot: Snapshot, failed: types.Service, back: types.Service, now: float, ids: IdSource
 ) -> list[Change]:
-    """What to do instead of the rollback to `back`, if the failed tasks had the changes of several commands. Empty otherwise.
+    """The changes that undo only the first edit, if a failed update contained the edits of several commands.
 
-    Only the first change is undone. The later ones may be the cause, so they are an update again, which can fail in turn."""
+    They replace the full rollback to `back`. The later edits may be the cause, so they start a new update, which can
+    fail in turn. Empty if the full rollback applies."""
     if back.update_status.state != types.UPDATE_STATE_ROLLBACK_STARTED:
         return []
     if not (kept := after_first_change(failed, back.spec)):
@@ -65,7 +68,7 @@ def keeping_later_edits(
 
 
 def paused(snapshot: Snapshot, service: types.Service, reason: str, now: float) -> types.Service:
-    """A copy whose update or rollback is paused."""
+    """A copy of the service whose update or rollback is paused."""
     changed = copy_of(service)
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         set_status(changed, types.UPDATE_STATE_ROLLBACK_PAUSED, now, cause=service.update_status.cause, reason=reason)
@@ -78,7 +81,10 @@ def paused(snapshot: Snapshot, service: types.Service, reason: str, now: float) 
 
 
 def rollback_target(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
-    """The previous revision, unless a later version of a database opened its data just as this update replaced it."""
+    """The revision to which a failed update rolls back. Usually that is the previous one.
+
+    A version between the previous and the current one may have converted a database's files. That version is then the
+    target."""
     previous = snapshot.revisions.get(service.previous_revision_id)
     opened = opened_revision(snapshot, service) if may_convert_data(snapshot, service) else None
     if previous is None or opened is None or opened.id == service.revision_id:
@@ -88,7 +94,7 @@ def rollback_target(snapshot: Snapshot, service: types.Service) -> types.Service
 
 
 def _insists_on_rollback(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether the user has written `failure_action: rollback` for an undeclared service."""
+    """Whether the user has set `failure_action: rollback` for a service with data that may or may not be a database."""
     is_written = service.spec.update.failure_action == types.FAILURE_ACTION_ROLLBACK
     return is_written and role_of(snapshot, service).is_undeclared
 

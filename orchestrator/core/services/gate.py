@@ -1,7 +1,7 @@
-"""The gate that every change of a service passes: create, update, a release, and requested and automatic rollbacks.
+"""The checks that every change of a service must pass: a create, an update, a release, and any rollback.
 
-`admit` checks one service. Whoever commits then calls `check_transaction`, because a transaction may shrink one service
-so that another can grow.
+`admit` checks one service. The caller that commits then calls `check_transaction`, because a transaction may shrink one
+service so that another can grow.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -47,7 +47,7 @@ class Admitted(NamedTuple):
 
 @dataclass(frozen=True)
 class Proposal:
-    """A change of one service, for the gate to check.
+    """A change of one service, for `admit` to check.
 
     `old` is empty for a new service. The spec of `new` names its objects by id."""
 
@@ -96,10 +96,12 @@ def admit(snapshot: Snapshot, proposal: Proposal) -> Admitted:
 def check_transaction(
     snapshot: Snapshot, changes: Collection[Change], teams: Collection[str] | None, *, has_signatures: bool = True
 ) -> None:
-    """Checks rights, signatures, quotas, quorums and the isolation of clones. Raises PermissionDenied, FailedPrecondition.
+    """Checks rights, signatures, quotas, quorums and the isolation of clones.
 
-    `teams`: those of a member who makes the changes; None for administrators and the managers themselves.
-    `has_signatures` is false for a trial whose images are verified afterwards."""
+    Raises PermissionDenied, FailedPrecondition.
+
+    `teams` are the teams of the user who makes the changes. It is None for administrators and for the managers
+    themselves. `has_signatures` is false for a dry run whose images are verified afterwards."""
     if teams is not None:
         check_changes(snapshot, changes, teams)
     if has_signatures:

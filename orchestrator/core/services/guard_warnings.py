@@ -1,6 +1,6 @@
-"""Warns if a file or label leaves out a guard that a route had, or if containers can get past one. Pure.
+"""Warns if a route loses a guard (`basic-auth`, `allow` or `login`), or if containers can bypass one. Pure.
 
-A warning comes once, with the change that causes it.
+A route loses a guard if a Compose file or label leaves it out. Each warning comes once, with the change that causes it.
 """
 
 from collections.abc import Iterable, Iterator
@@ -30,7 +30,7 @@ _network = lru_cache(maxsize=8192)(ip_network)  # each subnet of a route is comp
 
 
 def guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollback: bool = False) -> list[str]:
-    """The warnings about routes whose guards a change removes, keeps or lets requests bypass.
+    """Warns if a change removes a route's guard or lets requests bypass it, or if a rollback keeps a newer guard.
 
     `before` is empty for a new service. `snapshot` is the state before the change."""
     old, new = before.spec, after.spec
@@ -62,14 +62,14 @@ def trusted_warnings(snapshot: Snapshot, trusted: Iterable[str]) -> Iterator[str
 def _served(snapshot: Snapshot, before: Service, after: Service) -> ServiceSpec:
     """The changed spec as the proxies will serve it.
 
-    A clone keeps the guards of production, also if its file leaves them out."""
+    A clone keeps the guards of its original stack, even if its Compose file leaves them out."""
     if clone_owning(snapshot, after.spec.name) is None:
         return after.spec
     return as_served(snapshot.with_changes([Update(after) if before.id else Create(after)]), after.spec)
 
 
 def _left_out(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:
-    """Yields a warning for each kind of guard that routes lose.
+    """Yields a warning for each kind of guard (`basic-auth`, `allow`, `login`) that routes lose.
 
     Files and labels state whole routes. Flags remove only the guards that they name, which needs no warning."""
     if STACK_LABEL not in after.labels and not any(route.label for route in (*before.routes, *after.routes)):

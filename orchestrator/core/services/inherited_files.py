@@ -10,7 +10,9 @@ from orchestrator.core.volumes import anonymous
 
 
 def inherited_files_warnings(snapshot: Snapshot, new: Service) -> Iterator[str]:
-    """`snapshot` is from before the update. Nothing is said for a database, which is meant to continue with its files."""
+    """Warns of each anonymous volume in which the new image will find the old image's files.
+
+    `snapshot` is from before the update. A database gets no warning, because it is meant to continue with its files."""
     paths = set[str]()
     for key, _ in snapshot.tasks.slots(new.id) if anonymous.has_anonymous_data(snapshot, new) else ():
         for each in anonymous.binding(snapshot, new, key):

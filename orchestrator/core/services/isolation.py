@@ -20,7 +20,7 @@ _CHECKED: Collection[Kind[Any]] = (kinds.SERVICE, kinds.NETWORK, kinds.VOLUME, k
 
 
 def yielded_domains(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
-    """Takes the domains of `spec` from the clones of its stack, for the transaction that writes it."""
+    """Removes the domains of `spec` from the clones of its stack. Commit this together with `spec`."""
     domains, changes = {route.domain for route in spec.routes}, list[Change]()
     clones = (each for each in snapshot.table(kinds.STACK) if each.HasField("copy"))
     if not domains or not any(each.copy.source == spec.labels.get(STACK_LABEL) for each in clones):
@@ -39,7 +39,7 @@ def yielded_domains(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
 
 
 def remember_in_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
-    """Writes the routes of a service that loses them all to the clones of its stack, which still have its data."""
+    """Saves the routes of a service that loses them all in its stack's clones, which still have its data."""
     changes = list[Change]()
     for stack in snapshot.table(kinds.STACK):
         if stack.copy.source == spec.labels.get(STACK_LABEL) and stack.copy.source and not stack.copy.rehearsal_id:

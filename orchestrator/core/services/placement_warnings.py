@@ -1,4 +1,4 @@
-"""Warns of a global service that fits no node. It gets no pending task that could say so."""
+"""Warns if no node meets the constraints of a global service. That service has no pending task that could say so."""
 
 from collections.abc import Iterator
 

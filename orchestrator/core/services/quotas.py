@@ -1,9 +1,10 @@
-"""The quotas and limits of teams. Each transaction is checked as a whole, under the API's write lock, so requests cannot race
-past them.
+"""The quotas and limits of teams. Each transaction is checked as a whole, under the API's write lock, so requests
+cannot race past them.
 
 Only growth is refused. A team above its quota can still update and shrink its services, and failed updates roll back.
 
-Clones never block a release: previews get what production leaves, and rehearsals have room of their own.
+Clones of stacks never block a release. Previews may use the quota that production leaves free. Rehearsals, the trial
+runs of releases, have a separate allowance.
 """
 
 import math
@@ -85,7 +86,7 @@ def foreseen_obstacles(
     services: Iterable[ServiceSpec],
     files: Iterable[tuple[Kind[Any], str, int]] = (),
 ) -> Iterator[Obstacle]:
-    """What `check_quotas` would refuse next, for a request that the team's rights have refused already.
+    """Yields what `check_quotas` would also refuse, so that a request that lacks rights shows all its problems at once.
 
     `files` has the kind, name and size of each secret and config."""
     total, use = Counter[str](), _Use.PRODUCTION

@@ -12,7 +12,7 @@ from orchestrator.core.store import Snapshot, kinds
 
 
 def name_declared(snapshot: Snapshot, container: types.ContainerSpec) -> None:
-    """Sets `Mount.declared` for each mount whose volume has a declaration. Raises InvalidArgument."""
+    """Sets `Mount.declared` for each mount of a volume whose options the managers store. Raises InvalidArgument."""
     for mount in container.mounts:
         mount.ClearField("declared")
         if mount.type == types.MOUNT_TYPE_VOLUME and mount.source:

@@ -1,7 +1,8 @@
-"""Refuses replicas whose local volume could mean two things: the same files for all, or a directory for each. Pure.
+"""Refuses several replicas with one local volume until the user says whether they share the files. Pure.
 
-This is no check of the `gate`, because only a user who can answer is asked. Rollbacks, clones and Docker's clients are not. It
-also needs the whole deployment, and the ports of its images. What runs already may stay as it is, but it may not grow.
+`gate.admit` does not run this check, because only a user can answer. Rollbacks, clones and Docker's clients skip it.
+The check also needs the whole deployment, and the ports of its images. A service that already runs this way may stay as
+it is, but it may not get more replicas.
 """
 
 from collections.abc import Iterable, Iterator
@@ -21,14 +22,14 @@ from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 
 
 def check_replica_volumes(before: Snapshot, after: Snapshot, names: Iterable[str]) -> None:
-    """Raises FailedPrecondition if any of these services gets replicas with a volume that its user must decide on."""
+    """Raises FailedPrecondition if one of these services gets replicas that may be unable to share its volume."""
     services = filter(None, map(after.services.by_name, names))
     if problems := [problem for service in services for problem in _problems(before, after, service)]:
         raise FailedPrecondition("\n".join(problems))
 
 
 def check_canary_volumes(snapshot: Snapshot, service: Service) -> None:
-    """Raises FailedPrecondition if the canary of a database or an undeclared service would be the second task of a volume."""
+    """Raises FailedPrecondition if a canary would share a volume with the only task of a possible database."""
     names = common_volumes(snapshot, service.spec) if most_replicas(service.spec) == 1 else []
     sharing = sharing_of(snapshot, service) if names else None
     if sharing is Sharing.EXCLUSIVE:
@@ -44,7 +45,10 @@ def check_canary_volumes(snapshot: Snapshot, service: Service) -> None:
 
 
 def with_stand_ins(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Snapshot:
-    """A state for `check_replica_volumes` in which services have these specs. Others may still hold their ports and domains."""
+    """A snapshot for `check_replica_volumes` in which the services have these specs.
+
+    Their domains become placeholders and their ingress ports are cleared, because other services may still hold
+    them."""
     changes: list[Change] = []
     for spec in map(deepcopy, specs):
         for number, route in enumerate(spec.routes):
@@ -87,7 +91,7 @@ def _problems(before: Snapshot, after: Snapshot, new: Service) -> Iterator[str]:
 
 
 def _undecided_volumes(snapshot: Snapshot, service: Service) -> list[str]:
-    """The volumes that the replicas can neither share nor have one each of, unless the user says more."""
+    """The volumes for which the user must say whether the replicas share the files or get a volume each."""
     names = common_volumes(snapshot, service.spec)
     match sharing_of(snapshot, service) if names else None:
         case Sharing.UNDECLARED:

@@ -1,4 +1,4 @@
-"""`service rollback`: which change it undoes, or why it changes nothing. `undoing` does the rest. Pure."""
+"""Decides which change `service rollback` undoes, or why it changes nothing. `undoing` builds the result. Pure."""
 
 from collections.abc import Collection, Iterator, Sequence
 
@@ -42,11 +42,13 @@ def roll_back_service(
     ids: IdSource,
     toggles: bool = False,
 ) -> Admitted:
-    """Restores the task spec of revision `number`, or of the `earlier_revision` if `number` is 0. It ends a canary,
-    and without a number it then does nothing else. Without a number it also joins a rollback that is under way.
+    """Restores the task spec of revision `number`, or of the `earlier_revision` if `number` is 0.
 
-    `toggles`: it returns to the previous revision even if that was rolled back, as Docker does.
-    `restored_spec` says what else it restores. Raises FailedPrecondition, Conflict, NotFound."""
+    It always ends a canary. Without a number, it then does nothing else. Without a number, it also leaves a rollback
+    that is under way as it is. `toggles`: the service returns to the previous revision even if that was rolled back, as
+    in Docker.
+
+    `restored_spec` says what else is restored. Raises FailedPrecondition, Conflict, NotFound."""
     check_updatable(service, version or service.meta.version)
     if service.HasField("canary") and number in (0, snapshot.revisions[service.revision_id].number):
         changed = copy_of(service)
@@ -186,7 +188,7 @@ def _admit_rollback(
 
 
 def _secret_warnings(snapshot: Snapshot, now: types_pb2.ServiceSpec, restored: types_pb2.ServiceSpec) -> Iterator[str]:
-    """A sentence for each secret whose rotation the rollback undoes."""
+    """Yields a warning for each secret whose rotation the rollback undoes."""
     secrets, current = snapshot.table(kinds.SECRET), secrets_of(*containers_of(now.task))
     rotated = {each.name for each in current}
     fresh = {each.id for each in secrets_of(*containers_of(restored.task))} - {each.id for each in current}
@@ -201,7 +203,9 @@ def _secret_warnings(snapshot: Snapshot, now: types_pb2.ServiceSpec, restored: t
 def _check_possible(
     snapshot: Snapshot, service: types_pb2.Service, restored: types_pb2.ServiceSpec, which: str, problem: str
 ) -> None:
-    """`problem`: why the routes cannot be restored."""
+    """Raises FailedPrecondition if `restored` uses a removed object, or if its routes cannot be restored.
+
+    `problem` says why the routes cannot be restored, or is empty."""
     if (gone := snapshot.missing(restored.task)) or problem:
         reason = f"{gone} that it used was removed" if gone else problem
         raise FailedPrecondition(
@@ -232,9 +236,10 @@ def _without_previous(snapshot: Snapshot, service: types_pb2.Service) -> str:
 
 
 def _went_back_unasked(snapshot: Snapshot, service: types_pb2.Service) -> bool:
-    """Whether the swarm's defaults or the service's stack have done what `deploy || service rollback` asks for.
+    """Whether the service was rolled back already, by the swarm's default failure action or with its stack.
 
-    The service's own `failure_action: rollback` does not count: scripts know a further rollback as an error."""
+    `deploy || service rollback` then has nothing left to do. False if the service's own `failure_action: rollback` did
+    it, because scripts expect a further rollback to be an error then."""
     if is_paused(service):
         return False
     has_asked = service.spec.update.failure_action == types_pb2.FAILURE_ACTION_ROLLBACK

@@ -1,4 +1,4 @@
-"""Lets the updates that came with a snapshot continue when the restored swarm leaves its isolation. Pure."""
+"""Lets the updates in a restored swarm continue when that swarm is no longer isolated from the original. Pure."""
 
 from swarm.rules.restores import is_isolated
 from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Cluster
@@ -9,7 +9,7 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
 def resumed_updates(snapshot: Snapshot, cluster: Cluster, now: float) -> list[Change]:
-    """Restarts the running updates when the swarm's isolation ends, so that the failures of closed tasks do not count.
+    """Restarts the running updates when the swarm's isolation ends, so that failures during the isolation are ignored.
 
     The changes belong in the transaction that writes `cluster`."""
     if is_isolated(cluster) or not is_isolated(snapshot.cluster):

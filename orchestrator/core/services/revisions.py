@@ -43,7 +43,7 @@ def replaces(new: ServiceRevision, old: ServiceRevision) -> bool:
 
 
 def only_constrains(new: ServiceRevision, old: ServiceRevision) -> bool:
-    """Whether only the constraints differ. As in Docker, a task then stays if its node `meets` the new ones."""
+    """Whether only the constraints differ. As in Docker, a task then stays if its node meets the new ones."""
     constraints = new.spec.task.placement.constraints
     if is_job(new.spec) or constraints == old.spec.task.placement.constraints:
         return False
@@ -58,7 +58,7 @@ def meets(node: Node | None, task: Task, spec: TaskSpec) -> bool:
 
 
 def _to_compare(revision: ServiceRevision) -> TaskSpec:
-    """The task spec. For a job without the versions of secrets, because a new password must not repeat what is done."""
+    """The revision's task spec. For a job it omits the versions of secrets, so a new password does not rerun it."""
     spec = revision.spec
     if not is_job(spec) or not secrets_of(*containers_of(spec.task)):
         return spec.task

@@ -1,4 +1,4 @@
-"""Gives a new task the role of its service, and marks a sole writer's. The scheduler and the nodes act on that. Pure."""
+"""Tells a new task how its service uses data, for example as a database. The scheduler and the nodes read that."""
 
 from swarm.specs.storage.volumes import volume_mounts
 from swarm.v1.types_pb2 import TASK_LEASE_RENEWED, Service, Task

@@ -3,9 +3,9 @@
 A rollback restores the task spec, and undoes the changes of routes that came with the update. Routes that users changed
 since then stay, like all other settings.
 
-A rollback never removes or changes a guard (`basic-auth`, `allow`), even if it came with the update. It can bring a guard
-back, and then takes the newest version of its secret, so that a removed user stays removed. Nor does it take a service out
-of its quorum.
+A rollback never removes or changes a guard (`basic-auth`, `allow`), even if it came with the update. It can bring a
+guard back, and then takes the newest version of its secret, so that a removed user stays removed. A rollback also never
+takes a service out of its quorum.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -35,7 +35,7 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 
 
 def remember_routes(revision: ServiceRevision, service: Service) -> list[Change]:
-    """Writes the service's routes to the revision that an update is about to replace."""
+    """Saves the service's routes in the revision that an update is about to replace, so that a rollback finds them."""
     changed = copy_of(revision)
     _set_routes(changed.spec, service.spec.routes, service.spec.image_ports)
     return [Update(changed)] if changed != revision else []
@@ -44,9 +44,10 @@ def remember_routes(revision: ServiceRevision, service: Service) -> list[Change]
 def restored_spec(
     snapshot: Snapshot, service: Service, target: ServiceRevision, *, takes_closed: bool = False
 ) -> tuple[ServiceSpec, str]:
-    """The spec after a rollback to `target`. If the routes cannot be restored they stay, and the text says why.
+    """The spec after a rollback to `target`, and why the routes cannot be restored, if so. They then stay as they are.
 
-    `takes_closed`: the caller commits the changes of the gate, which take closed routes from other services."""
+    `takes_closed`: the closed routes of other services are no conflict, because the caller commits the changes of
+    `gate.admit`, which remove them."""
     kept = deepcopy(service.spec)
     kept.task.CopyFrom(target.spec.task)
     keep_quorum(kept, service.spec)
@@ -61,7 +62,9 @@ def restored_spec(
 
 
 def restored_whole_spec(snapshot: Snapshot, service: Service, before: ServiceSpec) -> tuple[ServiceSpec, str]:
-    """Like `restored_spec`, but it restores all settings of `before`. The caller commits the changes of the gate."""
+    """Like `restored_spec`, but it restores all settings of `before`.
+
+    The caller must commit the changes of `gate.admit`."""
     restored = deepcopy(before)
     keep_quorum(restored, service.spec)
     routes = list(_restored_routes(snapshot, service, before, service.spec))
@@ -71,9 +74,9 @@ def restored_whole_spec(snapshot: Snapshot, service: Service, before: ServiceSpe
 
 
 def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.ValueType:
-    """The service's order for updates while its stack rolls back, and otherwise UNSPECIFIED.
+    """The service's update order while its whole stack rolls back, and otherwise UNSPECIFIED.
 
-    It may be healthy, and must not stop because another failed."""
+    The service itself may be healthy, and must not go down because another service has failed."""
     release = snapshot.releases.last_of(service)
     if release is not None and release.restores and release.state in (RELEASE_STATE_PENDING, RELEASE_STATE_UPDATING):
         return service.spec.update.order
@@ -123,7 +126,9 @@ def _earlier_ports(before: Mapping[Prefix, Route], updated: Mapping[Prefix, Rout
 
 
 def _guarded_like(snapshot: Snapshot, route: Route, serving: Route) -> Route:
-    """The route with the guards of the one that serves its prefix now. A password of its own gets its newest version."""
+    """The route with the guards (`basic-auth`, `allow`, `login`) of the route that serves its prefix now.
+
+    If the route keeps its own `basic-auth` secret, it gets the newest version of that secret."""
     route = with_guards_of(route, serving)
     newest = snapshot.table(kinds.SECRET).by_name(route.basic_auth.name)
     if newest is not None and not serving.basic_auth.id:
@@ -132,7 +137,7 @@ def _guarded_like(snapshot: Snapshot, route: Route, serving: Route) -> Route:
 
 
 def _changed_since(updated: Route | None, current: Route | None) -> bool:
-    """Whether users changed a route after the update. New guards do not count, because they stay in any case."""
+    """Whether users changed a route after the update. New guards are ignored, because a rollback always keeps them."""
     if updated is None or current is None:
         return updated != current
     expected = with_guards_of(updated, current)

@@ -47,7 +47,7 @@ def check_secrets(
 
 
 def release_routes(snapshot: Snapshot, spec: types.ServiceSpec) -> list[Change]:
-    """Takes the routes of `spec` from the other services of its stack, for the transaction that writes `spec`."""
+    """Removes the routes of `spec` from the other services of its stack. Commit this together with `spec`."""
     stack, wanted = spec.labels.get(STACK_LABEL), set(map(prefix_of, spec.routes))
     changes: list[Change] = []
     for other in snapshot.services.with_domains(route.domain for route in spec.routes):

@@ -1,4 +1,4 @@
-"""Keeps services from getting a secret as a variable that no process can receive. Pure."""
+"""Refuses a secret as an environment variable if its content cannot be the value of one. Pure."""
 
 from swarm.specs.containers.secret_values import variable_value
 from swarm.specs.containers.task_parts import containers_of
@@ -9,7 +9,9 @@ from orchestrator.core.store import Snapshot, kinds
 
 
 def check_new_variables(snapshot: Snapshot, spec: ServiceSpec, before: ServiceSpec) -> None:
-    """Checks the variables that `before` lacks, or has from another version of their secret. Raises InvalidArgument."""
+    """Raises InvalidArgument if a secret is no valid value for its variable.
+
+    It checks only the variables that `before` lacks, or has from another version of their secret."""
     known = _variables(before)
     for variable in _variables(spec):
         if variable not in known:
@@ -17,7 +19,7 @@ def check_new_variables(snapshot: Snapshot, spec: ServiceSpec, before: ServiceSp
 
 
 def check_new_content(snapshot: Snapshot, secret: FileSpec) -> None:
-    """Checks a secret for all services that would get it as a variable. Raises InvalidArgument."""
+    """Raises InvalidArgument if a service gets this secret as a variable, and the new content is no valid value."""
     for service in snapshot.services:
         if service.removing or service.spec.task.HasField("one_off"):
             continue

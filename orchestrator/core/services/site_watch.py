@@ -1,6 +1,7 @@
-"""Reads the watch of the stack's domains that an update may have. Pure. `controllers.site_judging` explains it.
+"""Reads the site watch: the period in which failing requests to a stack's domains can fail an update. Pure.
 
-The judge writes the baseline and the verdict. The controllers note when the last old task has stopped, and await the verdict.
+`controllers.site_judging` writes the baseline and the verdict. The controllers record when the last old task has
+stopped, and then wait for the verdict.
 """
 
 from math import inf
@@ -16,12 +17,12 @@ MAX_EXTENSION = 40.0  # seconds that the watch goes on while requests fail; enou
 
 
 def watch_of(service: Service) -> SiteWatch | None:
-    """The watch of the service's current update, if it has one."""
+    """The watch of the stack's domains that belongs to the service's current update, or None."""
     return service.site_watch if service.site_watch.revision_id == service.revision_id else None
 
 
 def watch_ends_at(service: Service) -> float:
-    """The wall-clock time at which the watch ends if no request fails. Infinite while old tasks run."""
+    """The wall-clock time at which the watch of the domains ends if no request fails. Infinite while old tasks run."""
     watch = service.site_watch
     if not watch.HasField("old_stopped_at"):
         return inf
@@ -38,7 +39,7 @@ def find_last_stop(snapshot: Snapshot, service: Service, now: float) -> float:
 
 
 def why_watched(service: Service) -> str:
-    """What an update waits for after it has replaced all tasks. Empty if it does not wait for the watch."""
+    """Says that an update has replaced all tasks, and still watches the stack's domains. Empty if it does not."""
     watch = watch_of(service)
     if watch is None or not watch.HasField("old_stopped_at") or watch.HasField("verdict"):
         return ""

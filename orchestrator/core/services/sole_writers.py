@@ -1,8 +1,9 @@
-"""Says which services must be alone on their shared storage, and whether a lease sees to that. Pure.
+"""Says which services must be the only writer of their shared storage, and whether a lease enforces that. Pure.
 
-A *sole writer* is a database with one replica, or the writer of a single-writer volume. With the lease of singletons, its
-successor can start when the host is lost. But that lease also kills the task when the managers are lost. So it gets none if
-a single manager's failure would do that, or if no other node could take over. See `volumes.shared_storage` for the rest.
+A *sole writer* is a database with one replica, or the writer of a single-writer volume. A node kills a task whose
+*lease* the managers have not renewed. So the next task can start safely when a host is lost. But the lease also kills
+the task when the managers are lost. So a sole writer gets none if the failure of a single manager would kill it, or if
+no other node could take over. `volumes.shared_storage` covers the tasks without a lease.
 """
 
 from collections.abc import Iterator, Sequence
@@ -30,7 +31,9 @@ MIN_MANAGERS = 3
 
 
 def is_sole_writer(snapshot: Snapshot, service: Service) -> bool:
-    """Whether the service or its pod is a sole writer. Not if a local volume keeps its tasks on their node."""
+    """Whether only one task of the service or its pod may write to its shared storage, such as a database on NFS.
+
+    False if a local volume keeps the tasks on their node anyway."""
     pod = _pod_of(snapshot, service)
     main = pod[0].spec
     if mode_name(main).startswith("global") or main.task.HasField("one_off"):
@@ -48,7 +51,9 @@ def runs_once(snapshot: Snapshot, service: Service) -> bool:
 
 
 def needs_lease(snapshot: Snapshot, service: Service) -> bool:
-    """Whether new tasks get a lease, and those that have one keep it."""
+    """Whether the service's tasks need a lease, so that a node that loses the managers stops them.
+
+    If so, new tasks get a lease, and the tasks that have one keep it."""
     managers = sum(node.spec.desired_role != NODE_ROLE_WORKER for node in snapshot.nodes.managers())
     if is_singleton(service.spec):
         return True
@@ -77,7 +82,7 @@ def order_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[s
 
 
 def lease_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
-    """Names the label to an undeclared service that begins to have one replica on shared storage."""
+    """Asks for the label `swarm.database` if a service of unknown kind begins to have one replica on shared storage."""
     storage = _sole_storage(snapshot, new)
     is_news = storage and storage != _sole_storage(snapshot, old)
     if is_news and role_of(snapshot, new).is_undeclared and not runs_once(snapshot, new):
@@ -95,7 +100,7 @@ def _sole_storage(snapshot: Snapshot, service: Service) -> str:
 
 
 def _pod_of(snapshot: Snapshot, service: Service) -> Sequence[Service]:
-    """The main service first."""
+    """The services of the pod, the main service first. Only the service itself if it is in no pod."""
     pod = pod_of(snapshot, service.id)
     return (service,) if pod is None else (pod.main, *pod.sidecars)
 

@@ -1,4 +1,4 @@
-"""Warns of services that share volumes, but that their data holds on different nodes."""
+"""Warns of services that mount the same volumes, but have their data on different nodes."""
 
 from collections.abc import Iterable, Iterator
 
@@ -15,7 +15,7 @@ from orchestrator.core.volumes.slots import primary_of
 def split_warnings(snapshot: Snapshot, services: Iterable[types.Service]) -> Iterator[str]:
     """Warns if any of these services shares volumes with others, and they have their data on different nodes.
 
-    All services that are linked to each other get one text."""
+    Each group of services that share volumes gets one warning."""
     for linked in linked_groups(snapshot, services):
         places = {(each.spec.name, node_id) for each in linked for node_id in _nodes_with_data(snapshot, each)}
         if len({node_id for _, node_id in places}) > 1:
@@ -31,5 +31,5 @@ def _nodes_with_data(snapshot: Snapshot, service: types.Service) -> set[str]:
     if homes := {volume.home.node_id for volume in volumes_with_primary(snapshot, spec)} - {""}:
         return homes
     current = list(filter(is_live, tasks)) or sorted(tasks, key=lambda task: task.meta.created_index)[-1:]
-    primaries = (primary_of(snapshot, task, spec) for task in current)
-    return {primary.node_id for primary in primaries if primary is not None and primary.volume}
+    slot_nodes = (primary_of(snapshot, task, spec) for task in current)
+    return {slot_node.node_id for slot_node in slot_nodes if slot_node is not None and slot_node.volume}

@@ -1,11 +1,12 @@
-"""The one way to undo a change of a service. Automatic rollbacks, `service rollback` and releases all call `undo`. Pure.
+"""The one way to undo a change of a service: automatic rollbacks, `service rollback` and releases call `undo`. Pure.
 
-A change has a spec before and a spec after. To undo it, the service gets the spec from before, except for the settings that
-other commands have changed (`edits` says which). The callers choose the change, apply their guards, and pass the result
-through the `gate` like any other change.
+A change has a spec before and a spec after. To undo it, the service gets the spec from before, except for the settings
+that other commands have changed (`edits` says which). The callers choose the change, check that undoing it is safe, and
+pass the result to `gate.admit` like any other change.
 
-A rollback goes out with little care, because it returns to what has served. So if a setting that stays has not served yet,
-the result is an update instead. If that update fails, the service goes back without that setting.
+A rollback is checked less than an update, because it returns to a spec that has already run successfully. So if a
+setting that stays has never run successfully, the result is an update instead. If that update fails, the service goes
+back without that setting.
 
 The service remembers which revisions were rolled back, so that a further rollback does not bring them back.
 """
@@ -50,8 +51,8 @@ def undo(
 ) -> Undone:
     """Returns the service to the spec `before`, except for the `kept` settings.
 
-    `target` is the revision that `before` comes from, if the caller has chosen one. After a failure, that is the last one
-    that has served."""
+    `target` is the revision that `before` comes from, if the caller has chosen one. After a failure, that is the last
+    revision that ran successfully."""
     is_requested = why.cause == types.UPDATE_CAUSE_REQUEST
     served = target if target and not is_requested else snapshot.revisions.get(last_served(snapshot, service))
     spec = safe = with_settings(before, service.spec, kept)
@@ -83,9 +84,9 @@ def undo(
 
 
 def earlier_revision(snapshot: Snapshot, service: Service) -> ServiceRevision | None:
-    """Where a requested rollback goes: to the last revision that served and was not rolled back.
+    """The target of a requested rollback: the last revision that ran successfully and was not rolled back.
 
-    After a rollback that has failed, it goes to the revision that served until then."""
+    After a rollback that has failed, it is the revision that ran before that rollback."""
     state, previous = service.update_status.state, snapshot.revisions.get(service.previous_revision_id)
     current, skipped = snapshot.revisions[service.revision_id], service.rolled_back_revisions
     if previous is None:
@@ -106,16 +107,17 @@ def earlier_revision(snapshot: Snapshot, service: Service) -> ServiceRevision | 
 def _revision_like(
     snapshot: Snapshot, service: Service, spec: ServiceSpec, target: ServiceRevision | None
 ) -> ServiceRevision | None:
-    """A stored revision with the same task spec. Its tasks may still run, and then stay."""
+    """A stored revision with the same task spec, or None. Reusing it lets its tasks stay if they still run."""
     if target is not None and target.spec.task == spec.task:
         return target
     return _newest(each for each in snapshot.revisions.of_service(service.id) if each.spec.task == spec.task)
 
 
 def _rolled_back(snapshot: Snapshot, service: Service, back: ServiceRevision) -> list[int]:
-    """The numbers of the served revisions that count as rolled back, once the service has left its revision for `back`.
+    """The new `Service.rolled_back_revisions`, which further rollbacks skip, once the service returns to `back`.
 
-    If `back` is new, it stands for the stored revision that differs only by a restart."""
+    These are the numbers of the successful revisions after `back`, and those that were in the list already. If `back`
+    is a new revision, the stored one that differs from it only by a restart takes its place."""
     alike = (each for each in snapshot.revisions.of_service(service.id) if not changed_in_tasks(each.spec, back.spec))
     origin = snapshot.revisions.get(back.id) or _newest(alike)
     first = origin.number + 1 if origin else snapshot.revisions[service.revision_id].number

@@ -1,7 +1,7 @@
-"""The update settings that a service does not name, if the swarm has safe updates. Pure.
+"""The defaults for the update settings that a service leaves unset, if the swarm has `safe_updates` on. Pure.
 
-A failed update rolls back. The new task starts first if the service serves requests and two of its tasks cannot get in each
-other's way. Specs stay as users wrote them, so a change of the swarm's setting applies to all services at once.
+A failed update rolls back. The new task starts first if the service serves requests, and two of its tasks can safely
+run at once. Specs stay as users wrote them, so a change of the swarm's setting applies to all services at once.
 """
 
 from collections.abc import Iterator
@@ -39,12 +39,12 @@ def is_safe_swarm(snapshot: Snapshot) -> bool:
 
 
 def has_safe_updates(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
-    """Whether the swarm's setting is on and may apply to this service."""
+    """Whether the swarm has `safe_updates` on, and the service is no job and does not use Docker's defaults."""
     return is_safe_swarm(snapshot) and not spec.docker_defaults and not is_job(spec)
 
 
 def has_safe_defaults(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
-    """Whether the service gets the swarm's defaults for its failure action and its order, as far as it names none."""
+    """Whether the swarm's defaults apply to the service's failure action and update order, if it leaves them unset."""
     return has_safe_updates(snapshot, spec) and not _is_one_off(snapshot, spec)
 
 
@@ -53,7 +53,7 @@ def _is_plain(spec: types.ServiceSpec) -> bool:
 
 
 def _is_one_off(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
-    """Whether a plain service may stand in for a job: it may exit for good, and has no port.
+    """Whether a service outside a stack may be used as a job: it may exit for good, and has no route or port.
 
     A rollback would run its previous command again."""
     may_finish = spec.task.restart.condition in (types.RESTART_CONDITION_NONE, types.RESTART_CONDITION_ON_FAILURE)
@@ -64,7 +64,7 @@ def _is_one_off(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
 
 
 def failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> types.FailureAction.ValueType:
-    """What a failed update leads to."""
+    """The service's failure action for updates. If it sets none and has safe defaults, that is a rollback."""
     if not spec.update.failure_action and has_safe_defaults(snapshot, spec):
         return types.FAILURE_ACTION_ROLLBACK
     return spec.update.failure_action
@@ -73,8 +73,9 @@ def failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> types.Failure
 def default_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrder.ValueType:
     """The default order of the service's updates, rollbacks and moves.
 
-    If it is unspecified, updates stop first, but rebalancing and the shutdown of a host start first. That suits a plain service
-    too: nothing shows its clients, so it may serve requests although it looks like a worker."""
+    If it is unspecified, updates stop first, but rebalancing and the shutdown of a host start first. That also suits a
+    service without a stack or a route. The managers cannot see its clients, so it may serve requests although it looks
+    like a worker."""
     spec = service.spec
     if forms_quorum(snapshot, service):
         return types.UPDATE_ORDER_STOP_FIRST  # two tasks of a slot would claim to be the same member
@@ -128,7 +129,7 @@ def has_loose_sidecar(snapshot: Snapshot, service: types.Service) -> bool:
 
 
 def must_stop_first(sidecar: types.Service) -> bool:
-    """Whether it keeps its pod from running twice, whatever the order of the main service."""
+    """Whether this sidecar forces its pod to stop the old task first, whatever the order of the main service."""
     is_allowed = sidecar.spec.update.order == types.UPDATE_ORDER_START_FIRST
     return is_singleton(sidecar.spec) or (not is_allowed and any(_single_uses(sidecar.spec.task)))
 
@@ -179,7 +180,7 @@ def serves_requests(snapshot: Snapshot, service: types.Service) -> bool:
 
 
 def clients_of(snapshot: Snapshot, service: types.Service) -> Iterator[types.Service]:
-    """The services of its stack that use it now."""
+    """The services of the same stack that depend on this one, or name one of its open ports in their settings."""
     return clients_at(snapshot, service, open_ports(snapshot, service))
 
 
@@ -188,12 +189,14 @@ def follows_rollback_settings(service: Service) -> bool:
 
 
 def config_of(service: Service) -> UpdateConfig:
-    """The settings in force: those for rollbacks during a rollback."""
+    """The service's rollback settings during a rollback, and otherwise its update settings."""
     return service.spec.rollback if follows_rollback_settings(service) else service.spec.update
 
 
 def to_set_parallelism(snapshot: Snapshot, service: Service, count: int) -> str:
-    """The advice that sets the parallelism in force, and nothing else. It does not wait, because replicas are missing."""
+    """Advice with the command that sets only the parallelism of the current update or rollback.
+
+    The command has `--detach`, because replicas are missing and it would wait for them."""
     spec = service.spec
     is_unpinned = not spec.task.container.image_digest  # a digest would begin another update
     if follows_rollback_settings(service):
@@ -208,7 +211,7 @@ def to_set_parallelism(snapshot: Snapshot, service: Service, count: int) -> str:
 
 
 def monitor_period(config: UpdateConfig) -> float:
-    """For how many seconds the failure of a new task counts as a failure of the update."""
+    """For how many seconds after its start a failing task fails the update."""
     return seconds_of(config.monitor) if config.HasField("monitor") else DEFAULT_MONITOR
 
 
@@ -225,12 +228,13 @@ def awaited_period(service: Service) -> float:
 def slots_at_once(service: Service, slots: int) -> int:
     """In how many slots the update or rollback in force may prepare or start new tasks at the same time.
 
-    A rollback that hurries takes several, unless the user has chosen a number. Their old tasks may still run, so not all."""
+    While most requests fail, a rollback takes several slots, unless the user has chosen a number. It does not take all,
+    because their old tasks may still run."""
     config = config_of(service)
     may_widen = is_hurrying(service) and not config.parallelism and not service.spec.ordered
     return max(parallelism(config, slots), max(HURRIED_SLOTS, slots // HURRIED_SLOTS) if may_widen else 1)
 
 
 def parallelism(config: UpdateConfig, slots: int) -> int:
-    """How many slots may be in flight at the same time."""
+    """How many slots an update with these settings may replace at the same time."""
     return max(1, slots) if config.all_at_once else config.parallelism or 1

@@ -1,7 +1,7 @@
-"""What a new task needs for its data: a lasting host name, time to start, and protection if it is a new version. Pure.
+"""Gives a new task what its data needs: a stable host name, time to start, and a snapshot before a new version. Pure.
 
-`agent.tasks.data` takes the snapshots that may be restored, and reports what the new version did to the files.
-`agent.tasks.snapshots` takes those that never return by themselves.
+`agent.tasks.data` takes the snapshots that a failure restores, and reports what the new version did to the files.
+`agent.tasks.snapshots` takes those that only a user can restore.
 """
 
 import re
@@ -27,7 +27,7 @@ from orchestrator.core.store.task_table import slot_key
 
 
 class DataSettings:
-    """Completes the new tasks of one service, in one snapshot."""
+    """Fills in the settings that new tasks of one service need for their data. Valid for one store snapshot."""
 
     def __init__(self, snapshot: Snapshot, service: types.Service) -> None:
         self._snapshot, self._service = snapshot, service
@@ -58,7 +58,9 @@ class DataSettings:
         return new
 
     def _protect(self, new: types.Task, role: Role, ready: types.Task | None, attempts: Sequence[types.Task]) -> None:
-        """Prepares the first task of another version. `attempts` are the slot's tasks since the last `ready` one."""
+        """Gives the first task of a new version a snapshot of its data, and the ports that it must open to be ready.
+
+        `attempts` are the slot's tasks since the last `ready` one."""
         snapshot, service = self._snapshot, self._service
         may_restore = role.is_database or (role.is_undeclared and not _shares_volume(snapshot, service))
         if self._has_data and may_restore:
@@ -76,7 +78,9 @@ class DataSettings:
 
 
 def _history(service: types.Service, new: types.Task, slot: Sequence[types.Task]) -> list[types.Task]:
-    """The tasks that tell how the slot's data is. An attempt that the old task has outlasted counts only for its retries."""
+    """The slot's tasks that show the state of its data.
+
+    It leaves out a task that ended while an older one kept running, unless `new` is a retry of that task."""
     began = seconds_of(service.update_status.started_at)
     retried = {
         task.id for task in slot if task.revision_id == new.revision_id and seconds_of(task.meta.created_at) >= began
@@ -144,7 +148,7 @@ def _declines_snapshots(spec: types.ServiceSpec) -> bool:
 
 
 def snapshot_warnings(snapshot: Snapshot, old: types.Service, spec: types.ServiceSpec) -> Iterator[str]:
-    """Says beforehand if a service gets a new version without a snapshot of all its data."""
+    """Warns if a service gets a new version without a snapshot of all its data."""
     if not (databases.may_be_database(spec) and databases.is_other_version(old.spec, spec)):
         return
     if _declines_snapshots(spec) and not databases.may_convert_data(snapshot, old):

@@ -1,12 +1,16 @@
-"""Judges whether an update has failed or served. Pure.
+"""Decides whether an update has failed, and whether a revision has run successfully. Pure.
 
-The controllers, the progress of commands, releases and findings all ask here. The answers come from states, causes and times.
+The controllers, the progress of commands, releases and findings all ask here. The answers come from states, causes and
+times.
 
-* A task *fails its update* if it exits before it runs or within the monitor period, if its responses are errors (`judging`), or
-  if it stays unready for its start timeout. A later crash counts too, until the update and its release have ended. That does
-  not hold for a rollback, which has nothing better to return to, or for a canary, which may run for days.
-* A *passing failure*, such as an image that no node delivered, is retried within the start timeout, and counts only after that.
-* A revision *has served* if a rollback may return to it. That is decided when another revision replaces it.
+* A task *fails its update* if it exits before it runs or within the monitor period, if its responses are errors
+  (`judging`), or if it stays unready for its start timeout. A later crash fails the update too, until the update and
+  its release have ended. That does not hold for a rollback, which has nothing better to return to, or for a canary,
+  which may run for days.
+* A *transient failure*, such as an image that no node delivered, is retried. It fails the update only after the start
+  timeout.
+* A revision *has served* if it has run successfully, so that a rollback may return to it. That is decided when another
+  revision replaces it.
 """
 
 from collections.abc import Sequence
@@ -40,7 +44,7 @@ _PASSING = (types.TASK_CAUSE_HOST_RESTARTED, types.TASK_CAUSE_IMAGE_UNDELIVERED)
 
 
 def failed_task(service: types.Service, slot: Sequence[types.Task], now: float) -> types.Task | None:
-    """The task of a slot that has failed the service's current update or rollback."""
+    """The task of this slot that makes the service's current update or rollback fail. None if there is none."""
     began, monitor = seconds_of(service.update_status.started_at), monitor_period(config_of(service))
     for task in reversed(slot):
         if task.revision_id != service.revision_id or seconds_of(task.meta.created_at) < began:
@@ -61,7 +65,9 @@ def _has_crashed_in_update(service: types.Service, task: types.Task) -> bool:
 
 
 def crash_after_update(snapshot: Snapshot, service: types.Service, before: types.UpdateStatus) -> str:
-    """Why an update has failed although it is complete. Only for its release, while that still waits for other services.
+    """Says which task has crashed since the update completed, if that fails the update. Otherwise empty.
+
+    Only the update's release asks this, while it still waits for other services.
 
     `before` is the update status right after the release changed the service."""
     status = service.update_status
@@ -85,7 +91,7 @@ def _is_meant_to_end(service: types.Service, task: types.Task, slot: Sequence[ty
 
 
 def is_retried(service: types.Service, task: types.Task, slot: Sequence[types.Task]) -> bool:
-    """Whether an exited task had a passing failure, and its slot gets another attempt that still counts as the first."""
+    """Whether an exited task had a transient failure, and is retried without failing the update."""
     spec, cause = service.spec, cause_of(task.status)
     if cause not in _PASSING and not (cause == types.TASK_CAUSE_STEP_FAILED and spec.retries_steps):
         return False
@@ -103,7 +109,7 @@ def unready_until(service: types.Service, task: types.Task) -> float:
 
 
 def update_failure(service: types.Service, failed: Sequence[types.Task], slots: int) -> str:
-    """Why the failure action applies, if `failed` has one task for each failed slot. Empty if the update continues."""
+    """Says why the update has failed. Empty if it continues. `failed` has one task for each failed slot."""
     config = config_of(service)
     is_tolerated = not failed or len(failed) / max(1, slots) <= config.max_failure_ratio
     if is_tolerated or config.failure_action == types.FAILURE_ACTION_CONTINUE:
@@ -120,7 +126,8 @@ def start_failure(
 ) -> str:
     """Why a service does not converge outside of an update, for example after it was created. Empty if it still may.
 
-    Both lists have the newest task of some slots. `ended` have failed for good, and count only if all others are done."""
+    Both lists have the newest task of some slots. The tasks in `ended` have failed for good. They are reported only if
+    the `pending` ones show no failure."""
     for task in pending:
         if task.status.state == types.TASK_STATE_STARTING and task.status.error:
             return f"task {_name(task)} is {task.status.error}"
@@ -156,7 +163,9 @@ def _why_not_restarted(task: types.Task, policy: types.RestartPolicy) -> str:
 
 
 def is_held_back(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether a paused update has left tasks that are old or do not work. Otherwise restarts have completed it."""
+    """Whether the update is paused, and some tasks are still old or do not work.
+
+    Restarts can complete a paused update, and the result is then False."""
     tasks = filter(is_wanted, snapshot.tasks.of_service(service.id))
     return is_paused(service) and not all(
         task.revision_id == service.revision_id and _works(service, task) for task in tasks
@@ -168,7 +177,7 @@ def _works(service: types.Service, task: types.Task) -> bool:
 
 
 def has_crashed(task: types.Task) -> bool:
-    """Whether it has failed by a fault of its own."""
+    """Whether the task has failed, and the cause is neither a restart of its host nor an undelivered image."""
     return task.status.state == types.TASK_STATE_FAILED and cause_of(task.status) not in _PASSING
 
 
@@ -180,7 +189,7 @@ def _name(task: types.Task) -> str:
 
 
 def last_served(snapshot: Snapshot, service: types.Service) -> str:
-    """The id of the current revision if it has served, else of the previous one. Empty if there is none."""
+    """The id of the current revision if it has run successfully, else of the previous one. Empty if there is none."""
     return service.revision_id if _has_served(snapshot, service) else service.previous_revision_id
 
 
@@ -193,9 +202,10 @@ def with_served(snapshot: Snapshot, service: types.Service, revision_id: str) ->
 
 
 def outcomes(snapshot: Snapshot, service: types.Service) -> dict[str, bool]:
-    """Whether each revision has served, by its id. Leaves out the canary, and those from before the first known one.
+    """Whether each revision has run successfully, by its id.
 
-    A revision whose update has paused does not count, even if a later rollback must return to it for the sake of its data."""
+    It leaves out the canary, and the revisions before the first known success. A revision whose update has paused is no
+    success, even if a later rollback must return to it for the sake of its data."""
     has_begun = any(map(has_run, snapshot.tasks.of_service(service.id)))
     last = service.previous_revision_id if is_held_back(snapshot, service) else last_served(snapshot, service)
     served = with_served(snapshot, service, last if has_begun else "")
@@ -207,7 +217,7 @@ def outcomes(snapshot: Snapshot, service: types.Service) -> dict[str, bool]:
 
 
 def crashing_release(snapshot: Snapshot, service: types.Service) -> Release | None:
-    """The release that has lost `served` because of the service's current revision."""
+    """The release that is no longer marked as successful, because the service's current revision crashes. Or None."""
     for release in reversed(snapshot.releases.of_stack(service.spec.labels.get(STACK_LABEL, ""))):
         is_cause = release.is_crashing and release.failed_service == service.spec.name
         if is_cause and any(each.revision_id == service.revision_id for each in release.services):

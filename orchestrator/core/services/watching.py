@@ -1,8 +1,8 @@
-"""The longer watch of an update whose tasks have neither a port nor a check. Pure.
+"""Watches an update for longer if its tasks have neither a port nor a health check. Pure.
 
-A background worker counts as running at once, although it may still be loading its code. So the update gives up no further
-working task, and does not complete, until its first new task has run for WATCH_PERIOD. The later tasks get the usual monitor
-period, so the watch delays an update only once, however many replicas it has.
+A background worker is reported as running at once, although it may still be loading its code. So the update stops no
+further old task, and does not complete, until its first new task has run for WATCH_PERIOD. The later tasks get the
+usual monitor period, so the watch delays an update only once, however many replicas it has.
 """
 
 from swarm.basics.clock import seconds_of
@@ -16,7 +16,7 @@ WHY_WATCHED = f"is watched for {WATCH_PERIOD:g} s, because it has neither a port
 
 
 def watched_until(snapshot: Snapshot, service: types.Service, now: float) -> float | None:
-    """When the watch ends, if one is under way. Both times are wall-clock times."""
+    """The wall-clock time until which an update waits to see whether its first new task crashes, or None."""
     # A new task reports its ports a moment after its start, so those of the old version count too.
     revision_ids = (service.revision_id, service.previous_revision_id)
     if not _may_be_watched(service) or any(map(snapshot.tasks.any_listening, revision_ids)):

@@ -24,11 +24,11 @@ from orchestrator.core.store import kinds
 from orchestrator.core.store.snapshot import ObjectChange, Snapshot
 from orchestrator.core.store.tables import node_name
 
-CHANGE_BYTES, OTHER_BYTES = 4 << 20, 512 << 10  # of the share for changes, and of each other share
+CHANGE_BYTES, OTHER_BYTES = 4 << 20, 512 << 10  # limits for change records, and for each other group
 MAX_FIELDS = 8  # named in one record
 STACK_SETTINGS = 9  # the feature level from which they have records; all managers must derive the same ones
 SERVICE_VERBS = 11  # the level from which a stop, a start, a promotion and a rollback are no "service update"
-# Users change these only by way of other objects.
+# Changes of these kinds get no record, because users change them only through other objects.
 _IMPLIED = (
     kinds.REVISION,
     kinds.RELEASE_FILE,
@@ -89,7 +89,9 @@ def records_of(changes: Sequence[ObjectChange], entry: Command) -> Iterator[Audi
 
 
 def with_name(snapshot: Snapshot, record: AuditRecord) -> AuditRecord:
-    """Replaces a target that is an id. Clients send ids, but users search the log by name."""
+    """The record with the object's name as its target, if the target is an id.
+
+    Clients send ids, but users search the log by name."""
     for kind in filter(is_recorded, kinds.KINDS.values()):
         if (found := snapshot.get(kind, record.target)) is not None:
             named = deepcopy(record)
@@ -126,7 +128,7 @@ def _describe(change: ObjectChange, level: int) -> tuple[str, str, str] | None:
 
 
 def _of_service(old: Service, new: Service, fields: list[str]) -> tuple[str, list[str]]:
-    """The command that makes this change, and those of the changed fields that are worth naming."""
+    """The verb of the command that makes this change, and the changed fields that the audit record names."""
     if old.spec == new.spec and old.stopped != new.stopped:
         return "stop" if new.stopped else "start", []
     if old.spec == new.spec and old.canary != new.canary:

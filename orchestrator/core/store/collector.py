@@ -26,7 +26,10 @@ _exempt: set[type] = {Task, TaskStatus, Node, Service, ServiceRevision, ServiceS
 
 
 def acyclic[T: type](kind: T) -> T:
-    """Marks a class with an object for each task or service, which is never part of a cycle."""
+    """A class decorator that lets the garbage collector ignore the instances of the class.
+
+    Use it for a class that has an instance for each task or service. An instance must never be part of a reference
+    cycle."""
     _exempt.add(kind)
     return kind
 

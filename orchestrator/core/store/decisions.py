@@ -25,7 +25,7 @@ def earliest(times: Iterable[float | None]) -> float | None:
 
 @dataclass(frozen=True)
 class Waiting:
-    """Why a task waits: the sentence for users, and the cause for decisions."""
+    """Why a task waits. `message` is for users, and the managers' code reads `cause`."""
 
     message: str
     cause: TaskCause.ValueType = TASK_CAUSE_UNSPECIFIED
@@ -33,7 +33,7 @@ class Waiting:
 
 
 def waiting_because(now: float, task: Task, reason: Waiting) -> Iterable[Change]:
-    """Writes into a task's status why the task waits, unless the status says so already."""
+    """Yields the change that writes into a task's status why it waits, unless the status says so already."""
     stored = task.status
     if reason != Waiting(stored.message, stored.cause, stored.remedy if stored.HasField("remedy") else None):
         status = copy_of(task).status

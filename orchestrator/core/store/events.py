@@ -90,7 +90,7 @@ def _of_node(old: types.Node | None, new: types.Node | None, snapshot: Snapshot)
 
 
 def leader_event(snapshot: Snapshot, node_id: str, term: int) -> types.Event:
-    """Says that a manager became the leader. Docker shows this as an update of the node too."""
+    """The event for a manager that became the leader. As in Docker, it is an `update` of the node."""
     attributes = {"name": snapshot.nodes.name_of(node_id), "leader.new": "true", "term": str(term)}
     return types.Event(type="node", action="update", id=node_id, attributes=attributes)
 
@@ -106,7 +106,7 @@ def _node_fields(node: types.Node) -> dict[str, str]:
 def _of_service(old: types.Service | None, new: types.Service | None, snapshot: Snapshot) -> Described:
     """Yields the event for a change of a service.
 
-    A service counts as removed as soon as the removal is requested. Its tasks stop a little later."""
+    The event `remove` comes as soon as the removal is requested. Its tasks stop a little later."""
     service = new or old
     assert service is not None
     attributes = {"name": service.spec.name}

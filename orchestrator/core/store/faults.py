@@ -1,8 +1,9 @@
 """Keeps an exception in our own code from stopping the work on other objects.
 
-The control loop, the assignments and the findings work in rounds, and handle each object inside a `guard`. If that raises, the
-object is set aside: the round leaves it as it is, and continues with the others. The next round must try it again. So a fault
-ends with the first round in which it does not recur, for example after an update of the object.
+The control loop, the dispatcher's assignments and the findings of `status` are computed in rounds. A round handles each
+object inside a `guard`. If that raises, the round skips the object and continues with the others. The next round must
+try it again. So a fault ends with the first round in which it does not recur, for example after an update of the
+object.
 """
 
 import logging
@@ -33,7 +34,7 @@ class Faults:
         self._logged: set[tuple[str, str]] = set()  # one bug may hit thousands of objects in each round
 
     def fork(self) -> Faults:
-        """A new `Faults` for one round that may run beside others. All forks together log each bug once."""
+        """A new `Faults` for one round that may run concurrently with others. All forks together log each bug once."""
         forked = Faults(raises=self._raises)
         forked._logged = self._logged
         return forked

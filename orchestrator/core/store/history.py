@@ -61,11 +61,11 @@ class EventHistory:
 
     @property
     def newest(self) -> int:
-        """The index of the newest event's entry."""
+        """The index of the log entry that caused the newest event."""
         return self._newest
 
     def after(self, index: int) -> list[bytes]:
-        """The serialised events of later entries than `index`, the oldest first."""
+        """The serialised events of the log entries after `index`, the oldest first."""
         found: list[_Kept] = []
         with self._lock:
             for kept in self._kept.values():

@@ -33,7 +33,8 @@ async def run_jobs(
 ) -> None:
     """Keeps the jobs running that `jobs_of` lists, and cancels the others. Runs until cancelled.
 
-    It asks again when a `watched` kind changes, and when a job returns. Two tasks with one name never overlap."""
+    It calls `jobs_of` again when a `watched` kind changes, and when a job returns. Two tasks with one name never
+    overlap."""
     running: dict[str, tuple[ObjectJob, asyncio.Task[None]]] = {}
 
     async def supervised(job: ObjectJob) -> None:

@@ -1,7 +1,8 @@
 """The quotas of teams as feature level 6 enforced them: when an entry is applied.
 
-This is a stored format. An entry of that level must have the same result on every manager, so never correct this module, and
-let it use no other arithmetic. `services.quotas` has the rules that the leader checks before it proposes an entry.
+This is a stored format. An entry of that level must have the same result on every manager, so never correct this
+module, and do not share its calculations with other modules. `services.quotas` has the rules that the leader checks
+before it proposes an entry.
 """
 
 from collections import Counter

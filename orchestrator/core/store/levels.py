@@ -28,7 +28,7 @@ def level_of(cluster: Cluster | None) -> int:
 
 
 def stored_level(cluster: Cluster | None) -> int:
-    """The level of the stored objects. It is below that of `level_of` until the leader has migrated them."""
+    """The feature level of the stored objects. It may be below `level_of` until the leader has migrated them."""
     return max(1, cluster.feature_level if cluster is not None else 0)
 
 

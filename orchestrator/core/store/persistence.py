@@ -40,7 +40,9 @@ class AppliedRequest:
 def dump(
     snapshot: Snapshot, requests: Sequence[AppliedRequest], events: Iterable[bytes] = (), audit: Iterable[bytes] = ()
 ) -> Iterator[bytes]:
-    """The stream of a snapshot. `events` is what `History.after` returns, and `audit` what `AuditLog.all` does."""
+    """Yields the snapshot as a stream of frames.
+
+    `events` come from `EventHistory.after`, and `audit` comes from `AuditLog.all`."""
     level = levels.stored_level(snapshot.cluster)  # the release that the swarm came from must be able to read it
     frame, size, objects = SnapshotFrame(schema=level), 0, 0
     for obj in _ordered(snapshot):

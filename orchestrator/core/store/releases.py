@@ -22,17 +22,19 @@ class ReleaseTable(Table[Release]):
         return next((each for each in self.named(name) if each.number == number), None)
 
     def last_of(self, service: Service) -> Release | None:
-        """The newest release that has written the service."""
+        """The newest release of the service's stack that has created or updated the service."""
         releases = reversed(self.of_stack(service.spec.labels.get(STACK_LABEL, "")))
         return next((each for each in releases if any(entry.id == service.id for entry in each.services)), None)
 
     def undone_by(self, rollback: Release) -> Release | None:
-        """The failed release, if `rollback` is an automatic one."""
+        """The failed release that `rollback` has undone. None unless `rollback` is an automatic rollback."""
         failed = (each for each in self.named(rollback.stack) if each.state == RELEASE_STATE_ROLLED_BACK)
         return next((each for each in failed if (each.undone_by or each.number + 1) == rollback.number), None)
 
     def one_way_between(self, earlier: ServiceRevision, later: ServiceRevision) -> Release | None:
-        """The one-way release that a service would cross, if it returned from `later` to `earlier`."""
+        """A one-way release that was made after the revision `earlier`, and not after `later`. None if there is none.
+
+        A rollback of the service from `later` to `earlier` would undo that release, which is marked as irreversible."""
         releases = (each for each in self.named(later.spec.labels.get(STACK_LABEL, "")) if each.one_way)
         first, last = earlier.meta.created_index, later.meta.created_index
         return next((each for each in releases if first < each.meta.created_index <= last), None)

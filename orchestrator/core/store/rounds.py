@@ -29,9 +29,10 @@ def _has_any(snapshot: Snapshot, watched: Sequence[Kind[Any]], needs_work: Calla
 
 @dataclass(eq=False)
 class Rounds:
-    """Has a round every `interval` seconds while an object of the `watched` kinds needs work.
+    """Paces a loop: one round every `interval` seconds while an object of the `watched` kinds needs work.
 
-    One more round follows the last object, so that the work can forget it."""
+    One more round runs after the last object stops needing work, so that the loop can drop its state for that
+    object."""
 
     store: Store
     watched: Sequence[Kind[Any]]

@@ -99,7 +99,9 @@ class Snapshot:
         return [service.spec] if canary is None else [service.spec, canary.spec]
 
     def heard_tasks(self, service_id: str) -> list[Task]:
-        """The tasks of a service, without those on silent nodes. These stay wanted, but their status may be long outdated."""
+        """The tasks of a service, except those on nodes that are down because their heartbeats stopped.
+
+        Tasks on those nodes may not be marked for shutdown yet, but their status may be long outdated."""
         silent = {id_ for id_ in self.nodes.ids_in(NODE_STATE_DOWN) if is_silent(self.nodes[id_])}
         return [task for task in self.tasks.of_service(service_id) if task.node_id not in silent]
 

@@ -1,4 +1,4 @@
-"""Predicates on the state of a task or an update: has the task finished, is it serving, is the update paused?
+"""Predicates on the state of a task: has it finished, is it healthy, is it serving?
 
 The observed state of a task only moves forward (`TaskState` is ordered). The managers set the states up to ASSIGNED, the
 agent sets those from ACCEPTED, and the node controller sets ORPHANED.
@@ -72,7 +72,7 @@ def has_run(task: Task) -> bool:
 def running_since(task: Task) -> float:
     """The wall-clock time at which the task began to run, or 0 if it never ran.
 
-    If its node's clock is ahead, the time at which the leader recorded its state counts."""
+    If its node's clock is ahead, this returns the time at which the leader recorded its state instead."""
     reported, written = seconds_of(task.status.running_since), seconds_of(task.meta.updated_at)
     return seconds_of(task.status.recorded_at) if written and is_ahead(reported, written) else reported
 
@@ -96,12 +96,16 @@ def is_serving(task: Task) -> bool:
 
 
 def is_unplaceable(task: Task) -> bool:
-    """Whether the task waits for an address or a node that its own slot cannot free, and its status says why."""
+    """Whether the task waits for an address or a node, and its status says why.
+
+    False if the task only waits for the address of its predecessor in the slot."""
     return task.status.state <= TASK_STATE_PENDING and bool(task.status.message) and not needs_old_address(task)
 
 
 def is_stuck(task: Task) -> bool:
-    """Whether a task that does not serve has a problem, and is not just starting."""
+    """Whether a task that does not serve has a problem, and is not just starting.
+
+    It cannot be placed, fails its readiness check, has exited, or replaces a task that failed."""
     return is_unplaceable(task) or is_unready(task) or is_ended(task) or task.consecutive_failures > 0
 
 

@@ -71,7 +71,9 @@ class Store:
             return self._snapshot, watch
 
     def changes(self, *only: Kind[Any]) -> Watch:
-        """A watch without the current state. A variable that holds a snapshot keeps all its objects in memory."""
+        """Starts a watch like `watch`, but does not return the current state.
+
+        Prefer it in long loops: a variable that holds a snapshot keeps all its objects in memory."""
         return self.watch(*only)[1]
 
     @contextmanager
@@ -86,10 +88,10 @@ class Store:
                 self._recordings = [each for each in self._recordings if each is not states]
 
     def written_by(self, request_id: str) -> tuple[Key, ...] | None:
-        """The objects that the command with this request id wrote. None if the store remembers no such command.
+        """The keys of the objects that the command with this request id wrote. None if the store does not remember it.
 
-        The API calls this before it checks a request. A repeated request would fail these checks because its first attempt
-        succeeded ("the name is taken")."""
+        The API calls this before it checks a request. A repeated request would fail these checks because its first
+        attempt succeeded ("the name is taken")."""
         known = self._requests.get(request_id) if request_id else None
         return None if known is None else known.written
 

@@ -3,7 +3,7 @@
 A snapshot has one table for each kind. `Table.edit()` returns an `Editor`, which collects changes and then builds a new
 table. The new table shares all unchanged parts with the old one. Readers on other threads can keep using the old table.
 
-An index maps a key to a short tuple of ids. Tasks have a table of their own kind (`task_table`).
+An index maps a key to a short tuple of ids. Tasks have their own table class (`task_table`).
 """
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
@@ -50,7 +50,7 @@ def node_name(node: Node) -> str:
 
 
 def zone_of(node: Node | None) -> str:
-    """The node's label `zone`. Nodes with the same one may fail together."""
+    """The value of the node's label `zone`, or an empty string. Nodes in the same zone may fail together."""
     if node is None:
         return ""
     return node.spec.labels.get("zone") or node.description.engine_labels.get("zone", "")
@@ -117,7 +117,9 @@ class Table[T: StoreObject]:
         return [("name", obj.spec.name)]
 
     def only(self, keep: Callable[[T], object]) -> Table[T]:
-        """A table for reading, which returns only these objects. Its indexes still count the others."""
+        """A read-only view with only the objects that `keep` accepts.
+
+        The indexes are not filtered, so methods that return only ids or counts still include the other objects."""
         table = copy(self)
         table._objects = Filtered(self._objects, keep)
         return table
@@ -201,7 +203,9 @@ class NodeTable(Table[Node]):
         return self._find("volume", name)
 
     def with_anonymous(self, service_id: str = "") -> tuple[Node, ...]:
-        """The nodes that have anonymous volumes of this service. By default of any, or that must remove some."""
+        """The nodes that have anonymous volumes of this service.
+
+        Without a `service_id`: the nodes that have any anonymous volumes, or that must remove some."""
         return self._find("anonymous", service_id)
 
     def with_contents(self, name: str) -> tuple[Node, ...]:
@@ -209,15 +213,17 @@ class NodeTable(Table[Node]):
         return self._find("contents", name)
 
     def with_differing_files(self, name: str) -> tuple[Node, ...]:
-        """The nodes that keep versions of this volume's files which a comparison has repaired."""
+        """The nodes that keep the old versions of files that differed when this volume was compared with its copy."""
         return self._find("differing files", name)
 
     def with_history(self, name: str) -> tuple[Node, ...]:
-        """The nodes whose contents of this name had a primary node, or superseded others."""
+        """The nodes whose files of this volume name had a primary node, or have replaced other files."""
         return self._find("history", name)
 
     def ids_not_given(self, name: str) -> tuple[str, ...]:
-        """The nodes that report contents of this name, although their record of given volumes lacks it."""
+        """The ids of the nodes that report this volume or a copy, although the managers never assigned it to them.
+
+        `Node.given` lists the assigned volumes. A node without that field is never returned."""
         return self._index.get(("not given", name), ())
 
     def name_of(self, node_id: str) -> str:
@@ -256,7 +262,7 @@ class NodeTable(Table[Node]):
 
 
 def reported_volumes(node: Node) -> set[str]:
-    """The names of the volumes of which the node reports any contents."""
+    """The names of the volumes that the node reports, as a volume or as a copy."""
     description = node.description
     return {
         each.name
@@ -272,7 +278,10 @@ def anonymous_volumes(node: Node) -> dict[str, AnonymousOwner]:
 
 
 class VolumeTable(Table[Volume]):
-    """Volumes, by name, nodes and set. A name does not lead to the objects of namesakes (`Volume.namesake`)."""
+    """Volumes, by name, by their nodes and by their copy set.
+
+    Several nodes may have unrelated volumes of one name. If one of these moves, it gets an object only for that move: a
+    *namesake* (`Volume.namesake`). Lookups by name do not return namesakes."""
 
     __slots__ = ()
 
@@ -292,18 +301,19 @@ class VolumeTable(Table[Volume]):
         return self._index.get(("copy", node_id), ())
 
     def namesakes(self, name: str) -> tuple[Volume, ...]:
+        """The temporary objects for moving one of several unrelated volumes with this name."""
         return self._find("namesake", name)
 
     def namesakes_of(self, service: str) -> tuple[Volume, ...]:
-        """The namesakes that slots of the service of this name use."""
+        """The temporary objects of moving volumes (`Volume.namesake`) that the service with this name uses."""
         return self._find("namesake of", service)
 
     def on_node(self, name: str, node_id: str) -> Volume | None:
-        """The object that stands for the node's volume of this name."""
+        """The object of the node's volume with this name: its temporary one during a move, or else the regular one."""
         return next((each for each in self.namesakes(name) if each.home.node_id == node_id), None) or self.by_name(name)
 
     def in_slot(self, name: str, service: str, slot: int) -> Volume | None:
-        """The object that stands for the slot's volume of this name."""
+        """The object of the slot's volume with this name: its temporary one during a move, or else the regular one."""
         own = (each for each in self.namesakes_of(service) if (each.spec.name, each.namesake.slot) == (name, slot))
         return next(own, None) or self.by_name(name)
 
@@ -363,11 +373,11 @@ class ServiceTable(Table[Service]):
         return ("awaited", name) in self._index
 
     def with_host_name(self, stack: str, name: str) -> tuple[Service, ...]:
-        """The stack's services to which this name leads."""
+        """The stack's services that other containers reach under this host name."""
         return self._find("host name", (stack, name))
 
     def mentioning(self, stack: str, host: str, port: int) -> tuple[Service, ...]:
-        """The stack's services whose command or variables have this address."""
+        """The stack's services whose command or environment variables contain this host and port."""
         return self._find("mention", (stack, host, port))
 
     def with_configs(self, stack: str) -> tuple[Service, ...]:
@@ -387,7 +397,7 @@ class ServiceTable(Table[Service]):
         return self._find("sidecar", True)
 
     def using_network_of(self, name: str) -> tuple[Service, ...]:
-        """The `sidecars` that name this service or container."""
+        """The services that share the network namespace of the service or container with this name."""
         return self._find("partner", name)
 
     def in_quorum(self, quorum: Quorum) -> tuple[Service, ...]:
@@ -402,11 +412,13 @@ class ServiceTable(Table[Service]):
         return list({each.id: each for domain in sorted(set(domains)) for each in self.with_domain(domain)}.values())
 
     def may_mount(self, source: str) -> tuple[Service, ...]:
-        """The services that mount this volume or host path, or any whose name has placeholders. One may be listed twice."""
+        """The services that mount this volume or host path, and those with a placeholder in any mount's source.
+
+        A service may be listed twice."""
         return self._find("mount", source) + self._find("mount", _ANY_SOURCE)
 
     def may_mount_as_cache(self, source: str) -> bool:
-        """Whether any service mounts this source at the path of a cache, or one whose name has placeholders."""
+        """Whether any service mounts this source at a cache's path. A source with a placeholder matches every name."""
         return ("cache", source) in self._index or ("cache", _ANY_SOURCE) in self._index
 
     def declares_single_writer(self, source: str) -> bool:
@@ -503,7 +515,7 @@ class RevisionTable(Table[ServiceRevision]):
         return self._find("service", service_id)
 
     def may_mount(self, sources: Iterable[str]) -> list[ServiceRevision]:
-        """The revisions that mount one of these volumes or host paths, or any whose name has placeholders."""
+        """The revisions that mount one of these volumes or host paths, or have a placeholder in any mount's source."""
         ids = {id_ for source in (*sources, _ANY_SOURCE) for id_ in self._index.get(("mount", source), ())}
         return list(filter(None, map(self.get, sorted(ids))))
 
@@ -517,7 +529,7 @@ class RevisionTable(Table[ServiceRevision]):
 
 
 class ImageTable(Table[Image]):
-    """The swarm's own images, by their names, the image ids of their variants, their holders, and their bases."""
+    """The swarm's own images, by name, by the image id of each platform, by holding node, and by base image."""
 
     __slots__ = ()
 
@@ -585,16 +597,16 @@ def subnet_of(network: Network) -> IPv4Network | None:
 
 
 def overlap_keys(subnet: IPv4Network) -> list[IndexKey]:
-    """The keys of the networks that overlap with the subnet: they equal it, lie within it, or contain it."""
+    """The index keys that list the networks whose subnets equal this one, lie within it, or contain it."""
     return [("subnet", _bits(subnet)), ("within", _bits(subnet)), *(("subnet", each) for each in _supernets(subnet))]
 
 
 def _bits(subnet: IPv4Network) -> str:
-    """The binary digits with which all its addresses begin."""
+    """The subnet's prefix as binary digits. All its addresses begin with them."""
     return f"{int(subnet.network_address):032b}"[: subnet.prefixlen]
 
 
 def _supernets(subnet: IPv4Network) -> list[str]:
-    """The `_bits` of each larger subnet that contains it."""
+    """The prefix, as binary digits, of each larger subnet that contains this one."""
     bits = _bits(subnet)
     return [bits[:length] for length in range(len(bits))]

@@ -1,8 +1,8 @@
 """The table of tasks.
 
 Tasks far outnumber other objects, so no caller should have to scan them all. The table finds tasks by slot and by address.
-Every other index is a *tally*, which counts members. `_entries` says what a task adds
-to which tallies, and the editor applies the difference between the old and the new task.
+Every other index is a *tally*: a counter, for example of a node's tasks by revision. `_tally_entries` says which counts
+a task raises. The editor applies the difference between the old and the new task.
 """
 
 from collections import Counter
@@ -42,7 +42,7 @@ def slot_key(task: Task) -> SlotKey:
 
 
 def _entries(task: Task) -> list[_Entry]:
-    """What the task adds to the tallies."""
+    """The counts that the task raises by one. Each is given as the tally's name, its owner and the counted key."""
     status, id_, node_id, revision_id = task.status, task.id, task.node_id, task.revision_id
     state, wanted = status.state, is_wanted(task)
     entries: list[_Entry] = [("revision", revision_id, id_)]
@@ -149,7 +149,7 @@ class TaskTable(Table[Task]):
         return [owner for name, owner in self._tallies if name == "node"]
 
     def loads(self, node_id: str) -> Mapping[tuple[str, bool], int]:
-        """How many tasks hold resources of the node, by revision and by whether they are wanted."""
+        """How many tasks hold resources of the node, by revision id and by whether they are not marked for shutdown."""
         return self._tally("load", node_id)
 
     def with_claims(self, node_id: str) -> Iterator[Task]:
@@ -157,17 +157,20 @@ class TaskTable(Table[Task]):
         return self._with_ids(self._tally("claims", node_id))
 
     def exited_groups(self, node_id: str) -> Iterable[tuple[str, bool]]:
-        """The node's exited tasks that are still wanted, except for completed tasks of jobs.
+        """The groups of the node's tasks that have exited and are not marked for shutdown.
 
-        They are grouped by revision, and by whether they need more than that reserves: host ports, or room for sidecars."""
+        Completed tasks of jobs are left out. A group is a revision id and a flag. The flag is True if the tasks need
+        more than the revision's reservations: host ports, or resources for sidecars."""
         return self._tally("exited groups", node_id)
 
     def exited(self, node_id: str, revision_id: str, needs_more: bool) -> Iterator[Task]:
-        """The tasks of one of the `exited_groups`."""
+        """The node's exited tasks in one of the groups that `exited_groups` returns."""
         return self._with_ids(self._tally("exited", f"{node_id}/{revision_id}/{needs_more}"))
 
     def nodes_with_exited(self, service_id: str) -> Iterable[str]:
-        """The ids of the nodes whose `exited_groups` have tasks of the service."""
+        """The ids of the nodes with tasks of the service that have exited and are not marked for shutdown.
+
+        Completed tasks of jobs are left out."""
         return self._tally("exited on", service_id)
 
     def states(self, service_id: str) -> Mapping[tuple[TaskState.ValueType, TaskState.ValueType, bool], int]:
@@ -195,7 +198,7 @@ class TaskTable(Table[Task]):
         return service_id in self._tally("anonymous")
 
     def database_ports(self, service_id: str) -> Iterable[int]:
-        """The standard ports of databases among the `seen_ports` of the service's tasks."""
+        """The standard database ports that the service's tasks have opened, or that their image exposes."""
         return self._tally("database ports", service_id)
 
     def running(self, service_id: str) -> tuple[int, int]:
@@ -214,18 +217,22 @@ class TaskTable(Table[Task]):
         return any(state == TASK_STATE_COMPLETE for state, _, _ in self.states(service_id))
 
     def troubled(self, service_id: str) -> Iterator[Task]:
-        """The wanted tasks that do not run, and that have an error, cannot be placed, or replace a task that failed."""
+        """The service's tasks that are neither running nor marked for shutdown, and that have a problem.
+
+        Each has an error, cannot be placed, or replaces a task that failed."""
         return self._with_ids(self._tally("troubled", service_id))
 
     def failures(self, revision_id: str, since: float, until: float) -> Counter[str]:
-        """How many tasks are FAILED or REJECTED on each node. Counts the whole minutes that these wall-clock times touch."""
+        """How many tasks of the revision became FAILED or REJECTED between two wall-clock times, by node id.
+
+        The period is widened to whole minutes."""
         found = Counter[str]()
         for minute in range(int(since // _MINUTE), int(until // _MINUTE) + 1):
             found.update(dict(self._tally("failed", f"{revision_id}/{minute}")))
         return found
 
     def unplaced(self) -> Iterator[Task]:
-        """The live tasks below ASSIGNED. The allocator and the scheduler work on these."""
+        """The tasks that are neither ASSIGNED yet nor marked for shutdown: the work of allocator and scheduler."""
         return self._with_ids(self._tally("unplaced"))
 
     def unplaced_count(self) -> int:

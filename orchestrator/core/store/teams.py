@@ -19,6 +19,7 @@ class TeamTable(Table[Team]):
         return [team.spec for name in sorted(names) for team in self.named(name)]
 
     def owner_of(self, name: str) -> Team | None:
+        """The team that owns the name: one of its prefixes equals the name, or begins it before a separator."""
         ends = (end for end, character in enumerate(f"{name}.") if character in SEPARATORS) if self else ()
         return next((team for end in ends for team in self._find("prefix", name[:end])), None)
 
@@ -37,6 +38,7 @@ def check_team(teams: Editor[Team], old: Team | None, new: Team) -> None:
 
 
 def _also_owned(team: TeamSpec, other: TeamSpec) -> Iterator[str]:
+    """The prefixes, domains, ports and repositories of `team` that `other` owns too."""
     yield from (f"name {each}" for each in prefixes_of(team) if owns_name(other, each))
     yield from (f"domain {each}" for each in team.domains if owns_domain(other, each))
     yield from (f"port {each.first}" for each in team.ports if owns_port(other, each.first))

@@ -17,14 +17,16 @@ _READERS = cpu_threads("reader")
 
 
 async def in_thread[T](snapshot: Snapshot, scan: Callable[[Snapshot], T], *, about: Message | None = None) -> T:
-    """Calls `scan`, on another thread if the snapshot is large, or the message that the scan is `about`."""
+    """Returns `scan(snapshot)`. The scan runs on another thread if the snapshot or the message `about` is large."""
     if not (is_large(about) or _is_large(snapshot)):
         return scan(snapshot)
     return await off_loop(partial(scan, snapshot), _READERS)
 
 
 async def look_up[T](snapshot: Snapshot, show: Callable[[Snapshot], T]) -> T:
-    """Like `in_thread`, for a read of one object. Only many tasks or nodes make that take longer than a change of threads."""
+    """Returns `show(snapshot)`, where `show` reads a single object.
+
+    It uses `run_scan` only if there are many tasks or nodes. Otherwise the read is faster than a switch of threads."""
     return show(snapshot) if len(snapshot.tasks) + len(snapshot.nodes) < LARGE else await in_thread(snapshot, show)
 
 
@@ -41,5 +43,8 @@ def _are_large(services: Iterable[Message]) -> bool:
 
 @lru_cache(maxsize=1)
 def _have_templates(files: Iterable[ReleaseFile]) -> bool:
-    """Releases, rollbacks and rehearsals check these files, but their messages have only the ids."""
+    """Whether any file of a release may contain a template.
+
+    Releases, rollbacks and rehearsals check these files. Their messages have only the files' ids, so the size of a
+    message does not show that work."""
     return any(may_have_template(file.data) for file in files)

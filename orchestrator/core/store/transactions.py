@@ -77,8 +77,8 @@ class Transactions:
     ) -> Result:
         """Commits all of `changes` or none within `timeout` seconds, and only once for each `request_id`.
 
-        The store describes the changes as events itself, and within a user's call as audit records. `events` and `audit` are
-        further ones, which no change shows.
+        The store derives events from the changes. During a user's call it also derives audit records. `events` and
+        `audit` add those that the store cannot derive from a change.
 
         Raises Conflict (an object changed since it was read), AlreadyExists, ResourceExhausted (too large, or no room),
         FailedPrecondition (an older manager could not read the entry), Unavailable (this manager does not lead, and nothing

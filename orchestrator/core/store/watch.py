@@ -22,7 +22,9 @@ DEFAULT_WATCH_LIMIT = 50_000  # objects
 
 @dataclass(frozen=True)
 class Events:
-    """The changes since the last `Events`, or since the watch began. None means a resync."""
+    """The changes since the last `Events`, or since the watch began.
+
+    If `changes` is None, the changes are not known, and the reader must read the whole snapshot again."""
 
     snapshot: Snapshot
     changes: tuple[ObjectChange, ...] | None

@@ -1,7 +1,8 @@
-"""Judges what members write. `check_changes` gets each transaction of theirs, and each step of their releases.
+"""Checks what team members write. `check_changes` gets each of their transactions, and each step of their releases.
 
-It judges the spec that would be stored, so it does not matter which command or rollback made it. It judges the whole spec,
-not the difference: whoever chooses the command of a service with an administrator's bind mount has that mount.
+It checks the spec that would be stored, so it does not matter which command or rollback made it. It checks the whole
+spec, not only the difference. Otherwise a member could change the command of a service, and so use a bind mount that an
+administrator has added.
 
 The checks raise PermissionDenied.
 """
@@ -75,9 +76,9 @@ def check_changes(before: Snapshot, changes: Collection[Change], teams: Collecti
 
 
 def _only_keeps_closed(old: Any, new: Any) -> bool:
-    """Whether the change touches only closed routes.
+    """Whether the change touches only closed routes, which keep a formerly guarded path from becoming public.
 
-    A change of the team's routes may close a path in a service or a clone of others, or take a closed path from there."""
+    A change of the team's routes may add or remove such a route in a service or a clone of another owner."""
 
     def rest(obj: Any) -> Any:
         made = copy_of(obj)
@@ -96,7 +97,8 @@ def _only_keeps_closed(old: Any, new: Any) -> bool:
 def _new_specs(snapshot: Snapshot, kind: Kind[Any], old: Any, new: Any) -> Iterable[Any]:
     """The specs that a change introduces, and that the team's rules must allow.
 
-    Members may stop and remove what they could not create. A revision counts when a service begins to use it."""
+    Stopping or removing a service introduces no spec, so members may do that even if they could not create it. A
+    revision is checked when a service begins to use it."""
     if new is None or kind not in _JUDGED:
         return ()
     if kind is not kinds.SERVICE:
@@ -120,7 +122,9 @@ def stack_obstacles(
     specs: Iterable[tuple[Kind[Any], Any]],
     built: Iterable[str] = (),
 ) -> tuple[TeamSpec, list[Obstacle]]:
-    """Judges all specs by the team that owns the stack, and returns that team too. `built`: the stack's own images."""
+    """The team that deploys the stack, and all reasons why it may not deploy these specs.
+
+    `built` are the names of the images that the deployment builds."""
     owner = snapshot.teams.owner_of(name)
     is_own = owner is not None and owner.spec.name in teams
     team = owner.spec if owner is not None and is_own else team_specs(snapshot, teams)[0]
@@ -133,9 +137,9 @@ def stack_obstacles(
 
 
 def check_opening(snapshot: Snapshot, teams: Collection[str], task: types.Task, opening: Opening) -> None:
-    """Raises PermissionDenied unless a member of these teams may open this session in the task.
+    """Raises PermissionDenied unless a member of these teams may open this session in the task, for example `exec`.
 
-    A command in a task has the task's privileges, so members may enter only those that they could have started."""
+    A command in a task has the task's privileges, so members may enter only tasks that they could have started."""
     team = owning_team(snapshot, teams, "service", task.service_name)
     check_settings(team, opening)
     spec = (snapshot.revisions.get(task.revision_id) or types.ServiceRevision()).spec

@@ -1,7 +1,7 @@
-"""A stored check runs in the rehearsals of other users, but never with more rights than its author has. Pure.
+"""Limits a stored release check to the rights of its author, also in the rehearsals of other users. Pure.
 
 An administrator's check has an `author` without limits. A check that has no `author` at all is from an earlier version.
-Anybody who may deploy its stack could have stored it, so it gets the fewest rights that one of them has.
+Any user who may deploy its stack could have stored it, so it gets the fewest rights that one of them has.
 """
 
 from swarm.basics.errors import PermissionDenied

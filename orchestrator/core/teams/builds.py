@@ -1,4 +1,7 @@
-"""Judges what members ask of the node that builds or receives their images. All teams share that node's image store."""
+"""Checks the requests of team members to the node that builds or receives their images.
+
+All teams share that node's image store.
+"""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
@@ -30,7 +33,9 @@ _KEPT_CONTEXT = "client:"  # before the key under which the node keeps its copy
 
 
 def admitted_request(snapshot: Snapshot, teams: Collection[str], node: Node, method: str, data: bytes) -> bytes:
-    """The first request of a call of `BuildHost`, as the node gets it. Raises PermissionDenied, FailedPrecondition."""
+    """Checks a member's first request of a `BuildHost` call, and adds the team's rights and limits for the node.
+
+    `data` and the result are serialised. Raises PermissionDenied, FailedPrecondition."""
     message, check = _REQUESTS[method]
     request = message.FromString(data)
     check(snapshot, team_specs(snapshot, teams), request)
@@ -49,7 +54,7 @@ def _rights_of_teams(snapshot: Snapshot, teams: Collection[str]) -> ImageRights:
 
 
 def rights_of(snapshot: Snapshot, caller: Peer) -> ImageRights | None:
-    """The rights of the caller's teams. None unless the caller is a member."""
+    """Which images the caller's teams may use. None unless the caller is a team member."""
     return _rights_of_teams(snapshot, caller.deploys) if is_team_member(caller) else None
 
 
@@ -72,7 +77,9 @@ def may_build_on(snapshot: Snapshot, caller: Peer) -> list[Node]:
 
 
 def check_source(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
-    """An image that was just built or uploaded has only its id. Its node knows who sent it."""
+    """Raises PermissionDenied unless the teams may use the image with this name or id.
+
+    An image that was just built or uploaded has only an id. The node that stores it knows who sent it."""
     if is_bare_id(digits := reference.removeprefix("sha256:")):
         check_digest(image_rights(snapshot, teams, [f"sha256:{digits}"]), f"sha256:{digits}")
     else:
@@ -102,7 +109,9 @@ def _building_teams(snapshot: Snapshot, teams: Sequence[TeamSpec], options: Buil
 
 
 def limited_memory(snapshot: Snapshot, team: TeamSpec, wanted: int, option: str) -> int:
-    """The bytes for a build step. Raises FailedPrecondition if `option` asks for more than the team's limit."""
+    """The memory limit of a build step in bytes: `wanted`, or else the team's limit.
+
+    Raises FailedPrecondition if `wanted` exceeds the team's limit. The error names the flag `option`."""
     limit = limits_of(snapshot.cluster, team).build_memory_bytes
     if limit and wanted > limit:
         noun, flag, show = LIMITS["build_memory_bytes"]

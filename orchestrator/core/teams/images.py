@@ -1,7 +1,8 @@
-"""Which images a team owns, and which it may use.
+"""Decides which images a team owns, and which it may use.
 
-A team may use its own images and those of nobody. An image that a deployment has built belongs to the owner of its stack.
-Registries for which the swarm has a login are closed, because nodes would pull with that login, or have the image already.
+A team may use its own images, and images without an owner. An image that a deployment has built belongs to the owner of
+its stack. A name or digest that a team may use is *open*, and any other is *closed*. Registries for which the swarm has
+a login are closed, because nodes would pull with that login, or have the image already.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -55,7 +56,7 @@ def foreign_image_name(snapshot: Snapshot, team: TeamSpec, reference: str) -> It
 
 
 def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collection[str] | None = None) -> ImageRights:
-    """What `teams` may use together. With `digests`, it decides only about those digests."""
+    """The image names and digests that `teams` may use together. With `digests`, it covers only those digests."""
     registry, names = default_registry(snapshot), closed_names(snapshot)
     opened = {name for team in teams for name in (*allowed_names(team.allowed), *_own_names(team, registry))}
     decided = (*opened, *names_of_teams(snapshot))
@@ -68,7 +69,9 @@ def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collect
 
 
 def closed_names(snapshot: Snapshot) -> dict[str, bool]:
-    """The open and closed names (`ImageRights.names`) for a caller who owns nothing, apart from the `built_names`."""
+    """Maps prefixes of image names to whether a caller who owns nothing may use them (`ImageRights.names`).
+
+    The images that deployments have built (`built_names`) are not included."""
     registry = default_registry(snapshot)
     names = {f"{parse_repository(login.spec.name)}/": False for login in snapshot.table(kinds.LOGIN)}
     names[f"{PUBLIC_REGISTRY}/library/"] = True
@@ -87,12 +90,14 @@ def allowed_names(allowed: Iterable[str]) -> list[str]:
 
 
 def name_in_rights(snapshot: Snapshot, reference: str) -> str:
-    """The image's repository, as `ImageRights.names` has it. Raises InvalidArgument."""
+    """The image's repository with a trailing slash, as a key of `ImageRights.names`. Raises InvalidArgument."""
     return f"{repository_of(reference, default_registry(snapshot))}/"
 
 
 def built_names(snapshot: Snapshot) -> set[str]:
-    """The repositories of the images that deployments have built. The swarm's own images outlast the records of stacks."""
+    """The repositories of the images that deployments have built.
+
+    It reads both the stacks and the swarm's own images, because an image may outlast its stack."""
     published = (each.name for image in catalog.table(snapshot) for each in image.names if each.last_build.inputs)
     recorded = (f"{each}/" for stack in snapshot.table(kinds.STACK) for each in stack.built)
     return {*recorded, *(name_in_rights(snapshot, name) for name in published)}
@@ -101,9 +106,10 @@ def built_names(snapshot: Snapshot) -> set[str]:
 def _closed_builds(
     snapshot: Snapshot, teams: Sequence[TeamSpec], built: set[str], otherwise: ImageRights
 ) -> tuple[Collection[str], Collection[str]]:
-    """The `built` repositories that would be new to the teams, and those of them that hide a registry's image of theirs.
+    """The `built` repositories that the teams may not use, because they have neither built nor run those builds.
 
-    The teams keep the names of the latter, but not the built digests."""
+    The second result is a part of the first: the repositories from which the teams already run a registry's image. The
+    teams may still use those names, but not the digests that were built."""
     run = {(name_in_rights(snapshot, name), in_swarm) for name, in_swarm in _pinned_by(snapshot, teams)}
     own = {f"{name}/" for stack in _stacks_of(snapshot, teams) for name in stack.built}
     closed = built - own - {name for name, in_swarm in run if in_swarm}
@@ -125,7 +131,9 @@ def _pinned_by(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> set[tuple[str, 
 
 
 def with_closed_digests(snapshot: Snapshot, rights: ImageRights, digests: Collection[str] | None) -> ImageRights:
-    """Completes the rights with those of the digests, or of all, that have no open name."""
+    """Adds to `rights.closed_digests` the swarm's own images that have no name which `rights` allow.
+
+    It checks only `digests`, or all images if that is None. Returns `rights`."""
     if digests is None or digests:
         known = {(digest, name) for digest, name in _names_by_digest(snapshot) if digests is None or digest in digests}
         usable = {digest for digest, name in known if may_use_name(rights, name)}
@@ -143,9 +151,10 @@ def default_registry(snapshot: Snapshot) -> str:
 
 
 def _own_names(team: TeamSpec, registry: str) -> Iterator[str]:
-    """The beginnings of the team's image names, as in `ImageRights.names`.
+    """The prefixes of the team's image names, as keys of `ImageRights.names`.
 
-    A bare prefix is none, or a team `python` would supply the base image of all others."""
+    A team does not own the image that is named by its prefix alone. Otherwise a team `python` would supply the base
+    image of all others."""
     for prefix in prefixes_of(team):
         yield from (repository_of(f"{prefix}{each}x", registry).removesuffix("x") for each in SEPARATORS)
     yield from (f"{repository}/" for repository in team.repositories)
@@ -163,6 +172,6 @@ def _images_of_administrators(snapshot: Snapshot) -> Iterator[str]:
 def _names_by_digest(snapshot: Snapshot) -> Iterator[tuple[str, str]]:
     """Yields each digest of an image with each of its names.
 
-    Only the swarm's own images count, because anybody can write any other digest into a spec."""
+    It reads only the swarm's own images, because anybody can write any other digest into a spec."""
     for image in catalog.table(snapshot):
         yield from product(catalog.digests_of(image), catalog.all_names(snapshot, image))

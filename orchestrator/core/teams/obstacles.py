@@ -1,6 +1,6 @@
-"""Why a member may not write something, and the refusal that says so.
+"""Describes why a team member may not write something (an *obstacle*), and builds the error for it.
 
-A refusal names the member's own way first. It advises a command for administrators only if that command would help.
+The error first says what the member can do. It advises a command for administrators only if that command would help.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,10 @@
-"""Which images a push without a team may run, build from, and name. Pure.
+"""Decides which images a Git push may run, build from, and name, if no team owns its stack. Pure.
 
-Its stack owns the images that its deployments have built, and those that are named after it. It may run what a team
-without images could, and those. A build comes before the request that could wait for approval, so its checks refuse.
+The stack owns the images that its deployments have built, and those that are named after it. The push may run these,
+and any image that a team without images could run.
+
+A build runs before the request to deploy, so it cannot wait for an administrator's approval. The checks of builds
+therefore raise errors.
 """
 
 from collections.abc import Collection, Iterable
@@ -32,7 +35,7 @@ from orchestrator.core.teams.images import (
 
 
 def rights_to_run(snapshot: Snapshot, source: SourceSpec, digests: Collection[str]) -> ImageRights:
-    """The rights of a source to run images. They decide only about these `digests`."""
+    """Which images a push to this source may run. Of all digests, the result covers only `digests`."""
     closed = closed_names(snapshot) | dict.fromkeys(built_names(snapshot), False)
     return _rights(snapshot, source, closed, _run_now(snapshot, source.name), digests)
 
@@ -40,7 +43,8 @@ def rights_to_run(snapshot: Snapshot, source: SourceSpec, digests: Collection[st
 def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
     """Which base images the builds of a push may use.
 
-    Only those of teams and of other stacks are closed, unless the running images were built from them."""
+    Only the images of teams and of other stacks are forbidden. Even those are allowed if the stack runs them, or if its
+    running images were built from them."""
     running = _containers(snapshot, services_of(snapshot, source.name))
     images = filter(None, (catalog.by_digest(snapshot, each.image_digest) for each in running))
     bases = filter(None, (catalog.table(snapshot).get(base) for image in images for base in image.bases))
@@ -94,7 +98,7 @@ def _of_others(snapshot: Snapshot, stack: str) -> dict[str, bool]:
 
 
 def _named_after_stacks(snapshot: Snapshot) -> dict[str, str]:
-    """The stack of each of the swarm's repositories that begins with a stack's name, and belongs to no team."""
+    """Maps each of the swarm's repositories that begins with a stack's name to that stack, unless a team owns it."""
     stacks = stack_names(snapshot)
     names = {each.name.rpartition(":")[0] for image in catalog.table(snapshot) for each in image.names}
     owners = {name: stack_beginning(stacks, name, SEPARATORS) for name in names if not snapshot.teams.owner_of(name)}

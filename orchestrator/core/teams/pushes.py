@@ -1,7 +1,8 @@
-"""Finds what a push without a team may use only after an administrator's approval. Pure.
+"""Finds what a Git push may use only after an administrator's approval, if no team owns its stack. Pure.
 
-Such a push may use free domains, its stack's own objects, and what its stack uses now. An object is the stack's own if it has
-the stack's label. One without a label is if its name begins with `STACK_`, and nothing outside the stack uses it.
+Without approval, the push may use free domains, its stack's own objects, and what its stack uses now. The stack owns an
+object that has the stack's label. It also owns an object without a label if the name begins with `STACK_`, and nothing
+outside the stack uses it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -34,9 +35,9 @@ _OF_TASKS = {name: f"{{{{{name}}}}}" for name in PLACEHOLDERS}  # these placehol
 
 
 def foreign_uses(snapshot: Snapshot, stack: str, specs: Specs) -> list[str]:
-    """Names what a push uses and its stack may not use, as in `the secret "bank_password"`.
+    """Describes each thing that a Git push uses and that needs approval, as in `the secret "bank_password"`.
 
-    `specs` are all that the push has."""
+    `specs` must be all specs of the push."""
     owner = _Owner(snapshot, stack, specs)
     return list(dict.fromkeys(_shown(use) for use in _uses(snapshot, specs) if not owner.may(use)))
 
@@ -44,7 +45,7 @@ def foreign_uses(snapshot: Snapshot, stack: str, specs: Specs) -> list[str]:
 def check_build_network(snapshot: Snapshot, stack: str, network: str) -> None:
     """Raises PermissionDenied if a push would build in a network that its stack does not use.
 
-    It cannot wait for approval, because a build comes before the request."""
+    The push cannot wait for approval here, because its build runs before it sends its request to deploy."""
     if network not in _OF_BUILDS and not _Owner(snapshot, stack, ()).may(Use("network", network)):
         raise PermissionDenied(
             f'a push may not build in the network "{network[:80]}", which its stack does not use; remove `build.network`'
@@ -52,7 +53,7 @@ def check_build_network(snapshot: Snapshot, stack: str, network: str) -> None:
 
 
 class _Owner:
-    """A stack, with what it and the rest of the swarm use now."""
+    """Decides what a push to one stack may use, from what that stack and the rest of the swarm use now."""
 
     def __init__(self, snapshot: Snapshot, stack: str, pushed: Specs) -> None:
         self._snapshot, self._stack, self._stacks = snapshot, stack, {stack, *stack_names(snapshot)}
@@ -107,7 +108,8 @@ class _Owner:
     def _may_route(self, route: Route) -> bool:
         """Whether the stack may have this route.
 
-        Any path of a domain gets its cookies. A stack that shares a domain may not take further requests from others."""
+        A route on any path receives the cookies of the whole domain, so the stack may not join a domain that others
+        use. If it shares a domain already, it may not take over paths that other stacks serve."""
         snapshot, domain = self._snapshot, route.domain
         paths = self._paths_on(domain) or self._paths_on(WILDCARD + domain.partition(".")[2])
         matching = [path for path in paths if f"{route.path}/".startswith(f"{path}/")]
@@ -118,14 +120,16 @@ class _Owner:
         return ("domain", domain, "") in self._used or (all(paths.values()) and not (is_console or is_of_team))
 
     def _paths_on(self, domain: str) -> dict[str, bool]:
-        """For each path of the domain's routes, whether it is the stack's own. Its clones give their domains up to it."""
+        """Maps each routed path of the domain to whether this stack serves it.
+
+        The stack's clones are left out, because they give up their domains to the stack."""
         services = (each for each in self._snapshot.services.with_domain(domain) if not each.removing)
         specs = (each.spec for each in services if each.spec.labels.get(CLONE_LABEL) != self._stack)
         return {route.path: self._has_label(spec) for spec in specs for route in spec.routes if route.domain == domain}
 
 
 def _uses(snapshot: Snapshot, specs: Specs, *, with_own_names: bool = True) -> Iterator[Use]:
-    """What the specs name, with names in place of ids."""
+    """The objects, images, ports and domains that the specs refer to, with names in place of ids."""
     for noun, spec in specs:
         if with_own_names:
             yield Use(noun, spec.name)

@@ -1,4 +1,4 @@
-"""Finds the things of others that a member's spec names: objects, networks, images, ports and domains."""
+"""Finds the objects, networks, images, ports and domains that a member's spec names, and that the team may not use."""
 
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
@@ -90,9 +90,9 @@ class References:
             yield self._foreign_name("container", attachment.container)
 
     def _of_partner(self, name: str, checked: set[str]) -> Iterator[Obstacle]:
-        """The obstacles in the networks of a sidecar's partner.
+        """Yields the obstacles in the networks of the service whose network namespace a sidecar shares.
 
-        A sidecar gets the networks of any task of its partner, also those that an administrator chose."""
+        The sidecar may join any task of that service. So it also gets networks that an administrator chose."""
         if name in checked:
             return
         checked.add(name)

@@ -1,7 +1,10 @@
-"""The settings that members may use. A field that is in neither table is forbidden, so a new one starts that way.
+"""Lists the settings that team members may use, and checks specs against these lists.
 
-A field belongs in `_FREE` if no value of it gives access to a host or to the things of others, or if `admission` checks
-who owns what it names. The tables go by message type, so they apply wherever that type occurs.
+Any member may set the fields in `_FREE`. Those in `_ALLOWABLE` may need an *allowance*, which an administrator gives
+the team. All other fields are forbidden, so a new field is forbidden until it is listed.
+
+A field belongs in `_FREE` if no value of it gives access to a host or to the objects of other owners, or if `admission`
+checks who owns what it names. The tables go by message type, so they apply wherever that type occurs.
 """
 
 import shlex
@@ -89,17 +92,19 @@ _FREE_ULIMITS = {"as", "core", "cpu", "data", "fsize", "nofile", "nproc", "rss",
 
 
 def _capabilities(container: types.ContainerSpec) -> Iterable[str]:
-    """The added capabilities that need an allowance.
+    """The added capabilities that an administrator must allow.
 
-    Hardened services drop all capabilities, and add some of the default ones again."""
+    Default capabilities need no allowance, except for raw sockets. Hardened services drop all capabilities, and add
+    some of the default ones again."""
     added = set(map(capability_name, container.capabilities_add)) - (set(DEFAULT_CAPABILITIES) - {RAW_SOCKETS})
     return (name.removeprefix("CAP_") for name in added)
 
 
 def _host_paths(mount: types.Mount) -> Iterable[str]:
-    """The host's path that a mount needs, as a value of the allowance.
+    """The host path that an administrator must allow for a bind mount, with `:ro` or `:rshared` if that applies.
 
-    A mount that gets the host's later mounts does not count as read-only, because those arrive writable."""
+    A read-only mount with propagation from the host needs write access, because the host's later mounts arrive
+    writable."""
     if mount.type in (types.MOUNT_TYPE_VOLUME, types.MOUNT_TYPE_TMPFS):
         return []
     if mount.propagation in ("", *PRIVATE):
@@ -108,7 +113,7 @@ def _host_paths(mount: types.Mount) -> Iterable[str]:
 
 
 def _if(is_used: object) -> Iterable[str]:
-    """The values of an allowance that has none: one empty value if the setting is used."""
+    """The values to check for an allowance that takes no value: one empty string if the setting is used, else none."""
     return [""] if is_used else []
 
 

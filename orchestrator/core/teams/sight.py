@@ -1,4 +1,4 @@
-"""What members see: the things of their teams, and enough of the swarm and its nodes to deploy.
+"""What team members see: the objects of their teams, and enough of the swarm and its nodes to deploy.
 
 Reads run on `seen_by(snapshot, caller)`, in which the objects of others do not exist. So lists, lookups and their error
 messages need no code for teams. A kind that is not named here is empty for members.
@@ -54,7 +54,9 @@ def seen_by(snapshot: Snapshot, caller: Peer) -> Snapshot:
 
 
 def hides(snapshot: Snapshot, caller: Peer, reference: str) -> bool:
-    """Whether a name, a domain or the beginning of an id means something that the caller does not see. The audit log asks."""
+    """Whether a name, a domain or the beginning of an id refers to an object that is hidden from the caller.
+
+    The audit log uses this."""
     if not is_team_member(caller) or not reference:
         return False
     if (owner := snapshot.teams.owner_of(reference)) is not None:  # also for removed services, which still have logs
@@ -70,7 +72,7 @@ def hides(snapshot: Snapshot, caller: Peer, reference: str) -> bool:
 
 
 def seen_routed(snapshot: Snapshot, caller: Peer) -> Sequence[Service]:
-    """The services with routes. Members do not see the route of the console."""
+    """The services with routes that the caller may see. Team members do not see the route of the console."""
     return seen_by(snapshot, caller).services.routed() if is_team_member(caller) else all_routed(snapshot)
 
 
@@ -95,7 +97,7 @@ def hide_private(objects: Iterable[Cluster | Node], caller: Peer) -> None:
 
 
 class Sight:
-    """What one caller sees of one state."""
+    """Filters one snapshot down to the objects that one caller may see."""
 
     def __init__(self, snapshot: Snapshot, caller: Peer) -> None:
         self._snapshot, self._caller = snapshot, caller

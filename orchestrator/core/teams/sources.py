@@ -1,7 +1,10 @@
-"""The rights of a deployment from Git. It has those of the stack's team, but only for that stack, and only while it builds.
+"""Decides the rights of a deployment from Git.
 
-Outside the teams it calls as an administrator, but with the settings of a team: whoever can push is not thereby root on the
-hosts. `pushes` and `push_images` keep it from the things of others. `authorization._SOURCES_MAY` lists the calls of both.
+The deployment has the rights of the stack's team, but only for that stack, and only while it builds.
+
+If no team owns the stack, the deployment calls as an administrator, but may use only the settings that a team may. So
+the right to push to the repository does not give root on the hosts. `pushes` and `push_images` keep it from the objects
+and images of other owners. `authorization._SOURCES_MAY` lists the calls that both kinds may make.
 """
 
 from collections.abc import Iterable
@@ -30,7 +33,7 @@ _MAX_USER_NAME = 64  # characters in a certificate
 
 
 def user_of(source: Source) -> str:
-    """The name in certificates, releases and the audit log."""
+    """The user name of the source's deployments, as certificates, releases and the audit log show it."""
     return f"{USER_PREFIX}{source.spec.name}"[:_MAX_USER_NAME]
 
 
@@ -51,7 +54,7 @@ def team_of(snapshot: Snapshot, source: Source) -> TeamSpec | None:
 
 
 def deploying(snapshot: Snapshot, peer: Peer) -> Source:
-    """The source for which the peer deploys. Raises Unauthenticated, FailedPrecondition."""
+    """The Git source whose running deployment the peer carries out. Raises Unauthenticated, FailedPrecondition."""
     for source in snapshot.table(kinds.SOURCE):
         newest = next(iter(source.status.deployments), SourceDeployment())
         if newest.id == peer.session and newest.state == SourceDeployment.BUILDING and not source.spec.paused:
@@ -75,7 +78,9 @@ def check_stack_name(peer: Peer, stack: str) -> None:
 
 
 def admit_release(snapshot: Snapshot, peer: Peer, request: DeployStackRequest) -> None:
-    """Completes the request with what the process does not know. Raises PermissionDenied, Unauthenticated."""
+    """Checks the request of a deployment from Git, and sets its commit and options from the stored source.
+
+    Raises PermissionDenied, Unauthenticated."""
     check_stack_name(peer, request.name)
     source, contents = deploying(snapshot, peer), request.contents
     check_pushed_settings(source, (*contents.services, *contents.networks, *contents.volumes))
@@ -91,7 +96,9 @@ def admit_release(snapshot: Snapshot, peer: Peer, request: DeployStackRequest) -
 
 
 def limited_build(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
-    """The first request of `Solve`, with a memory limit. Nobody watches these builds. Raises PermissionDenied."""
+    """Checks the first `Solve` request of a build from Git, and returns it with a memory limit.
+
+    The limit is needed because no user watches these builds. Raises PermissionDenied."""
     source, request = deploying(snapshot, peer), BuildInput.FromString(data)
     check_pushed_settings(source, [request.options])
     team = team_of(snapshot, source)
@@ -107,9 +114,10 @@ def limited_build(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
 
 
 def check_published(snapshot: Snapshot, peer: Peer, names: Iterable[str]) -> None:
-    """Checks the names under which a source without a team publishes an image.
+    """Checks the names under which a deployment from Git publishes an image, if no team owns its stack.
 
-    An image for several platforms gets its names only after its builds. Raises PermissionDenied, Unauthenticated."""
+    The check of the build is not enough, because a multi-platform image gets its names only after its builds. Raises
+    PermissionDenied, Unauthenticated."""
     if peer.followed_stack and not (source := deploying(snapshot, peer)).team_id:
         check_built_names(snapshot, source.spec, names)
 

@@ -1,6 +1,7 @@
 """Lists what a spec names outside itself: objects, services, images, ports and domains. Pure.
 
-`references` judges these uses for a team, and `pushes` for a push without a team. So a new kind of reference goes here.
+`references` checks these uses for a team, and `pushes` for a Git push to a stack that no team owns. So a new kind of
+reference goes here.
 """
 
 from collections.abc import Iterator, Mapping

@@ -3,13 +3,13 @@
 The rule: a task starts without its earlier data only if a user has asked for exactly that. Begin with `locations`, which says
 where the data of a slot is. `core.controllers.volumes` carries out the moves.
 
-Three records say where data is. A node's report, with `Node.given`, says which contents it has and whether its word counts.
-`Volume.home` names the one node on which the tasks of a volume run. A slot's tasks show where its other volumes and directories
-are, and `Service.slot_data` stores only what no task can show.
+Three records say where data is. A node's report, with `Node.given`, says which contents it has and whether to
+trust it. `Volume.home` names the volume's *primary node*, the only one on which its tasks run. A slot's tasks show
+where its other volumes and directories are, and `Service.slot_data` stores only what no task can show.
 
     where data is
         locations                       the one answer for a slot, from all of the following
-        contents, given                 what the nodes report, and whose reports count
+        contents, given_volumes         what the nodes report, and whose reports are trusted
         homes, first_home               volumes with a primary node
         slots, slot_data                the node with the data of a slot
         directories, anonymous          data without a named volume; `setting_aside` and `discarding` end anonymous volumes

@@ -25,7 +25,7 @@ from orchestrator.core.volumes.waits import stayed_behind, waits_for, waits_for_
 
 
 def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
-    """The status of a task that must not start with the data of this node. None if it may."""
+    """The status of a task that would find missing, outdated or foreign data on this node. None if it may start."""
     if is_on_standby(snapshot.cluster) and (target := _written_on_server(snapshot, spec)):
         return Waiting(f"the original may use the file server of {target}, and {ON_STANDBY}")
     directories = list(directories_of(snapshot, task))

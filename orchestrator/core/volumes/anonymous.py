@@ -1,10 +1,11 @@
 """Finds the anonymous volumes that the next task of a slot inherits, and says how long it waits for them.
 
-Each task's status names all volumes of its slot. So the last task that held the slot tells which they are, and where, unless
-they were moved since. A slot that starts elsewhere gets volumes with other names, and the old ones stay.
+Each task's status names all volumes of its slot. So the last task that held the slot tells which they are, and where,
+unless they were moved since. A slot that starts elsewhere gets volumes with other names, and the old ones stay.
 
-Two kinds of volumes do not pass on, unless they are a database's: one that tasks wrote only while they started does not pass to
-a new image, and interchangeable replicas start empty. `discarding` sets those aside, and a rollback takes them back.
+There are two exceptions, and neither applies to a database. A new image does not inherit a volume that tasks wrote only
+while they started. Interchangeable replicas inherit nothing, and start empty. `discarding` sets those volumes aside,
+which keeps them for a while so that a rollback can restore them.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -52,7 +53,7 @@ REPORT_DELAY = 30.0  # seconds in which a node reports a volume that the status 
 
 
 class Inherited(NamedTuple):
-    """A volume of a slot, and its node. That may have been removed."""
+    """An anonymous volume that a slot's next task inherits, and the id of its node. The node may have been removed."""
 
     volume: AnonymousVolume
     node_id: str
@@ -65,12 +66,12 @@ class Inherited(NamedTuple):
 
 
 def written_by(task: Task) -> list[AnonymousVolume]:
-    """The volumes with data that the task's status names. A node can claim only those of the task's slot."""
+    """The anonymous volumes with data that the task's status names. It ignores names that belong to another slot."""
     return [each for each in task.status.anonymous_volumes if belongs_to(task, each.name)]
 
 
 def holder_of(tasks: Sequence[Task]) -> Task | None:
-    """The task that has the data of a slot, or had it last. A successor that starts first has not taken over yet."""
+    """The task that has the data of a slot, or had it last. During a start-first update, that is still the old task."""
     ran = [task for task in tasks if has_used_volumes(task) and not task.passed_over]
     return next(filter(is_wanted, ran), ran[-1] if ran else None)
 
@@ -81,12 +82,14 @@ def has_used_volumes(task: Task) -> bool:
 
 
 def are_interchangeable(snapshot: Snapshot, service: Service) -> bool:
-    """Whether its replicas start empty, if it is no database. A sidecar has the replicas of its main service."""
+    """Whether the service's replicas start with empty anonymous volumes, unless it is a database.
+
+    For a sidecar, the replicas of its main service decide."""
     return has_interchangeable_replicas((main_of(snapshot, service.id) or service).spec)
 
 
 def is_of_database(service: Service, task: Task) -> bool:
-    """Whether a task counts as a database's. Unlike `role_of`, this counts the role that the task was created with."""
+    """Whether the task runs a database. Unlike `role_of`, this also uses the role that the task was created with."""
     return runs_database(task, service.spec, seen_ports(task))
 
 
@@ -95,7 +98,7 @@ def _always_passes_on(service: Service, task: Task, volume: AnonymousVolume) -> 
 
 
 def passes_on(snapshot: Snapshot, service: Service, holder: Task, volume: AnonymousVolume, spec: ServiceSpec) -> bool:
-    """Whether a task with this spec continues with a volume of `holder`."""
+    """Whether a new task with this spec inherits this anonymous volume from the task `holder`."""
     if _always_passes_on(service, holder, volume):
         return True
     if holder.is_interchangeable or are_interchangeable(snapshot, service):
@@ -122,9 +125,9 @@ def may_leave_data(snapshot: Snapshot, task: Task) -> bool:
 
 
 def mark_interchangeable(snapshot: Snapshot, service: Service, wanted: Sequence[Task]) -> list[Update]:
-    """Tells the `wanted` tasks whether they are interchangeable, after the service was scaled.
+    """Updates `Task.is_interchangeable` of the `wanted` tasks after the service was scaled.
 
-    Those that scaling down is about to stop remain so, and then their slots keep nothing."""
+    The tasks that scaling down is about to stop stay interchangeable, so their slots keep no anonymous volumes."""
     is_so = are_interchangeable(snapshot, service)
     main = main_of(snapshot, service.id) or service
     if main.spec.mode.HasField("replicated") and most_replicas(main.spec) <= 1:
@@ -138,7 +141,7 @@ def mark_interchangeable(snapshot: Snapshot, service: Service, wanted: Sequence[
 
 
 def pass_over(tasks: Sequence[Task]) -> Iterator[Change]:
-    """Marks the successors that were stopped before they took over, so that no later task continues with their files."""
+    """Marks the new tasks that were stopped before they replaced the old one, so that no task inherits their files."""
     holder = holder_of(tasks) if len(tasks) > 1 else None
     if holder and is_wanted(holder) and (holder.status.anonymous_volumes or holder.status.changed_directories):
         for task in tasks[tasks.index(holder) + 1 :]:
@@ -149,7 +152,7 @@ def pass_over(tasks: Sequence[Task]) -> Iterator[Change]:
 
 
 def of_slot(snapshot: Snapshot, service: Service, key: SlotKey) -> list[Inherited]:
-    """The volumes of a slot, with those of its sidecars."""
+    """The anonymous volumes that the slot's next task inherits, including those of its sidecars."""
     return [each for one in (service, *sidecars_of(snapshot, service.id)) for each in _of_one(snapshot, one, key)]
 
 
@@ -159,7 +162,7 @@ def of_task(snapshot: Snapshot, task: Task) -> list[Inherited]:
 
 
 def of_service(snapshot: Snapshot, service: Service) -> Iterator[Inherited]:
-    """The volumes that bind the service's own slots, as far as nodes report them."""
+    """The anonymous volumes that keep the service's slots on their nodes, if a node reports them. Without sidecars."""
     for key, _ in snapshot.tasks.slots(service.id) if has_anonymous_data(snapshot, service) else ():
         yield from (
             each for each in _of_one(snapshot, service, key) if each.binds and snapshot.nodes.with_contents(each.name)
@@ -167,6 +170,7 @@ def of_service(snapshot: Snapshot, service: Service) -> Iterator[Inherited]:
 
 
 def binding(snapshot: Snapshot, service: Service, key: SlotKey) -> list[Inherited]:
+    """The anonymous volumes that keep the slot on their node, including those of its sidecars."""
     return [each for each in of_slot(snapshot, service, key) if each.binds]
 
 
@@ -201,9 +205,10 @@ def _replaced_targets(snapshot: Snapshot, service: Service, task: Task) -> set[s
 
 
 def _taken_back(snapshot: Snapshot, service: Service, tasks: Sequence[Task], *, is_first: bool) -> list[Inherited]:
-    """The volumes that are set aside, and that a rollback gives to the last of a slot's `tasks`.
+    """The set-aside anonymous volumes that a rollback gives back to the last of a slot's `tasks`.
 
-    These are the last ones of the revision to which it returns, or of the removed service that it has created again."""
+    These are the last volumes of the revision to which the rollback returns, or of the removed service that it has
+    created again."""
     task = tasks[-1]
     is_recreated = is_first and bool(service.predecessor_id)
     has_returned = len(tasks) > 1 and tasks[-2].revision_id != task.revision_id
@@ -231,9 +236,10 @@ def _taken_back(snapshot: Snapshot, service: Service, tasks: Sequence[Task], *, 
 
 
 def not_passed_on(snapshot: Snapshot, service: Service) -> Iterator[str]:
-    """The names of the volumes that no next task gets, and that nobody will miss. Their tasks may still run.
+    """The names of the anonymous volumes that the service's next tasks are not meant to inherit.
 
-    This leaves out data that would have passed on if its node had been there."""
+    Their tasks may still run. This leaves out the volumes that a task would have inherited if their node had been
+    up."""
     for key, tasks in snapshot.tasks.slots(service.id):
         named: dict[str, bool] = {}
         for task in tasks:
@@ -245,9 +251,10 @@ def not_passed_on(snapshot: Snapshot, service: Service) -> Iterator[str]:
 
 
 def unneeded_among(snapshot: Snapshot, node: Node, names: Iterable[str]) -> set[str]:
-    """Those of a node's volumes that no service needs: they are discarded or set aside, or their service is removed.
+    """The anonymous volumes among `names` that are discarded or set aside on the node, or whose service is removed.
 
-    A drain does not move them, and their objects are removed. Both ask here, or each would undo the other's work."""
+    A drain does not move them, and `discarding` removes their `Volume` objects. Both use this function, or each would
+    undo the other's work."""
     listed = {*node.discarded, *(each.volume.name for each in node.set_aside)}
     removed = {*node.removed_services, *(service.id for service in snapshot.services.being_removed())}
     owners = {name: owner.service_id for name in names if (owner := owner_of_anonymous(name))}
@@ -281,9 +288,9 @@ def has_anonymous_data(snapshot: Snapshot, service: Service) -> bool:
 
 
 def written_path(snapshot: Snapshot, service: Service) -> str:
-    """A path at which tasks of the service or its sidecars have written data. Empty if there is none.
+    """The path of an anonymous volume with data that the next task of the service or a sidecar inherits. Or empty.
 
-    Earlier tasks count too, because a program may write only when it stops. Volumes that do not pass on do not count."""
+    It also looks at earlier tasks, because a program may write only when it stops."""
     for one in (service, *sidecars_of(snapshot, service.id)):
         if snapshot.nodes.with_anonymous(one.id) and keeps_anonymous_volumes(one.spec):
             slots = [(holder_of(tasks) or Task(), tasks) for _, tasks in snapshot.tasks.slots(one.id)]
@@ -310,7 +317,7 @@ def written_path(snapshot: Snapshot, service: Service) -> str:
 
 
 def awaited(snapshot: Snapshot, task: Task, now: float) -> list[Inherited]:
-    """The volumes without which the task must not start."""
+    """The anonymous volumes without which the task must not start."""
     return [each for each in of_task(snapshot, task) if each.binds and now < awaited_until(snapshot, each)]
 
 
@@ -336,6 +343,6 @@ def _was_removed(node: Node, name: str) -> bool:
 
 
 def misses_data(snapshot: Snapshot, task: Task, now: float) -> bool:
-    """Whether a task got its node before the managers knew all data of its slot."""
+    """Whether the task was placed without an anonymous volume of its slot, because the managers learned of it later."""
     names = {each.name for each in task.inherited}
     return any(each.holder.id != task.id and each.name not in names for each in awaited(snapshot, task, now))

@@ -1,13 +1,13 @@
-"""Finds the services that volumes link, directly or through other services.
+"""Finds the *companions* of a service: those that share local volumes with it, directly or through other services.
 
-Each node has its own volumes, so these services see the same files only if they run on one node. The first task chooses a
-node that the constraints of all allow, and the others follow it.
+Each node has its own volumes, so these services see the same files only if they run on one node. The first task chooses
+a node that the constraints of all allow, and the others follow it.
 
 The replicas of an application are linked to each other in the same way (`replicas`).
 
 Some links are only a preference, and do not extend to further services: caches, and the volumes of global services, of
-services that ask to spread, and of databases with several replicas. Services of one stack whose volumes have copies also
-prefer one node, so that these volumes fail over to one moment (`sets`).
+services that ask to spread, and of databases with several replicas. Services of one stack whose volumes have copies
+also prefer one node, so that these volumes fail over to one moment (`sets`).
 """
 
 from collections import Counter, defaultdict
@@ -38,7 +38,7 @@ from orchestrator.core.volumes.slots import local_volumes
 
 
 class Services(NamedTuple):
-    """Some services, and where they are."""
+    """A set of services, with what is needed to tell whether they run on a node."""
 
     ids: frozenset[str] = frozenset()
     revisions: frozenset[str] = frozenset()  # those that mount the volumes; tasks of earlier ones may be anywhere
@@ -49,7 +49,7 @@ class Services(NamedTuple):
 
 
 class Companions(NamedTuple):
-    """The services beside which the tasks of a service should run."""
+    """The services whose node a service's tasks should share, because of their volumes."""
 
     direct: Services = Services()  # the others that use one of its volumes
     linked: Services = Services()  # those that must share a node, including itself; empty if each task is alone
@@ -60,11 +60,11 @@ class Companions(NamedTuple):
 
     @property
     def home_of_replicas(self) -> str:
-        """The id of the only node with the files that the replicas of a lone service share. Empty for other services."""
+        """The id of the node with the files that a service's replicas share. Empty if other services share them too."""
         return self.linked.last_node if len(self.linked.ids) == 1 else ""
 
     def distance(self, found: NodeTally) -> int:
-        """Ranks a node by how well it suits the companions. The best nodes get 0."""
+        """A penalty for a node that is apart from the services with the same volumes. The best nodes get 0."""
         if found.node.id in self.taken:
             return 8
         if not (self.direct.ids or self.linked.ids):
@@ -73,7 +73,7 @@ class Companions(NamedTuple):
         return 4 * (not self.linked.are_on(found)) + 2 * (not self.direct.are_on(found)) + (not suits_all)
 
     def distance_from_copied(self, found: NodeTally) -> int:
-        """Like `distance`, for the weaker wish to fail over together."""
+        """A penalty for a node without the stack's other volumes with copies, which should fail over together."""
         if not self.copied.ids:
             return 0
         suits_all = all(constraint.allows(found.node) for constraint in self.copied_constraints)
@@ -82,7 +82,7 @@ class Companions(NamedTuple):
 
 @dataclass
 class _Facts:
-    """What a service means for its companions. Each of them asks, so the answers are kept."""
+    """Caches the volumes, constraints and tasks of a service, because all that share its volumes ask for them."""
 
     snapshot: Snapshot
     service: Service
@@ -104,12 +104,12 @@ class _Facts:
 
     @cached_property
     def homes(self) -> set[str]:
-        """The primary nodes of these volumes."""
+        """The ids of the primary nodes of the volumes that link the service to others."""
         return {volume_named(self.snapshot, name).home.node_id for name in self.linking_names} - {""}
 
     @cached_property
     def has_copies(self) -> bool:
-        """Whether any of these volumes has copies."""
+        """Whether any volume that links the service to others has copies."""
         return any(volume_named(self.snapshot, name).spec.copies.count for name in self.linking_names)
 
     @cached_property
@@ -119,7 +119,7 @@ class _Facts:
 
     @property
     def is_member(self) -> bool:
-        """Whether the service declares a quorum, or an upgrade has recorded its cluster."""
+        """Whether the service is in a cluster: it has `swarm.quorum`, or a swarm upgrade has recorded that."""
         return bool(quorum_of(self.service.spec) or earlier_role_of(self.snapshot, self.service).cluster)
 
     @cached_property
@@ -128,7 +128,7 @@ class _Facts:
 
     @cached_property
     def revisions(self) -> list[tuple[str, set[str], list[Task]]]:
-        """The id of each, with its volumes and with its tasks that have a node."""
+        """For each revision of the service: its id, the names of its local volumes, and its tasks that have a node."""
         placed = defaultdict(list)
         for task in self.snapshot.tasks.of_service(self.service.id):
             if task.node_id:
@@ -138,13 +138,15 @@ class _Facts:
 
 
 class _Group:
-    """Services with some of their volumes. Each of them asks where the others are, so it sums up all of them only once."""
+    """Services with some of their volumes. It caches totals, because each service asks where all the others run."""
 
     def __init__(self, services: Mapping[str, _Facts], volumes: set[str]) -> None:
         self.services, self.volumes = services, volumes
 
     def located(self, without: Collection[str] = (), without_volumes: Collection[str] = ()) -> Services:
-        """Where the services are, apart from those with these ids, and from tasks that mount only these of the volumes."""
+        """Where the group's services run, except those whose ids are in `without`.
+
+        It also ignores the revisions that mount none of the group's volumes besides `without_volumes`."""
         dropped = {id_ for each in self._members(without) for id_, _, _ in each.revisions}
         named = set(without_volumes)
         dropped |= {id_ for name in named for id_, names in self._mounting.get(name, ()) if names <= named}
@@ -178,7 +180,7 @@ class _Group:
 
     @cached_property
     def _mounting(self) -> dict[str, list[tuple[str, set[str]]]]:
-        """For each volume the revisions that mount it, each with all of the volumes that it mounts."""
+        """For each volume, the ids of the revisions that mount it, each with all its volumes in this group."""
         found = defaultdict(list)
         for id_, names, _ in (revision for each in self.services.values() for revision in each.revisions):
             for name in (mounted := names & self.volumes):
@@ -191,7 +193,7 @@ class _Group:
 
     @cached_property
     def _ran(self) -> list[Task]:
-        """The last one first."""
+        """The tasks that have run, the one that started last first."""
         ran = (task for tasks in self._tasks.values() for task in tasks if task.status.HasField("running_since"))
         return sorted(ran, key=lambda task: (seconds_of(task.status.running_since), task.id), reverse=True)
 
@@ -205,7 +207,7 @@ class _Group:
 
 
 class _Sharing:
-    """Who mounts which volume in one snapshot, including the services that the releases of `stacks` are about to create."""
+    """An index of the services that mount each volume. It includes those that releases of `stacks` will soon create."""
 
     def __init__(self, snapshot: Snapshot, stacks: Iterable[str] = ()) -> None:
         self._snapshot = snapshot
@@ -234,7 +236,10 @@ class _Sharing:
         return self._users[name]
 
     def using(self, volumes: set[str], asker: str) -> _Group:
-        """The users of these volumes. Those that only the service `asker` ever mounted do not count, so many get one answer."""
+        """The services that mount any of these volumes.
+
+        It ignores the volumes that only the service `asker` ever mounted, so that many services share one cached
+        result."""
         shared = frozenset(name for name in volumes if not self._ever_mounting(name) <= {asker})
         if shared not in self._using:
             users = {user.id: self.of(user) for name in shared for user in self.users(name)}
@@ -248,7 +253,7 @@ class _Sharing:
         return self._mounters[name]
 
     def linked_to(self, service: Service) -> _Group:
-        """The service and all that volumes link to it."""
+        """The service, and all services that share volumes with it, directly or through others."""
         if (group := self._linked.get(service.id)) is None:
             group = self._closure([service])
             if service.id in self._snapshot.services and not service.removing:  # otherwise no link leads back to it
@@ -256,7 +261,7 @@ class _Sharing:
         return group
 
     def copied_beside(self, stack: str, linked: _Group) -> tuple[Services, frozenset[Constraint]]:
-        """The stack's services with copies that are not in `linked`, and their constraints."""
+        """The stack's services outside `linked` whose volumes have copies, and their constraints."""
         if (stack, linked) not in self._beside:
             copied, own = self._copied(stack), linked.services
             others = copied.located(own, linked.volumes)._replace(last_node=copied.first_home(own))
@@ -286,7 +291,7 @@ class _Sharing:
 
 
 def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapping[str, Companions]:
-    """The companions of each revision, by its id."""
+    """For the id of each revision, the services whose node its tasks should share because of their volumes."""
     wanted = [(revision, _shared_names(snapshot, revision.spec)) for revision in revisions]
     sharing = _Sharing(snapshot, {revision.spec.labels.get(STACK_LABEL, "") for revision, names in wanted if names})
     return {
@@ -295,12 +300,12 @@ def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapp
 
 
 def linked_services(snapshot: Snapshot, service: Service) -> list[Service]:
-    """The services that must share a node, including `service`. Empty if it is alone."""
+    """The services that must share a node because they share volumes, including `service`. Empty if it is alone."""
     return next(linked_groups(snapshot, [service]), [])
 
 
 def linked_groups(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[list[Service]]:
-    """The `linked_services` of those that are not alone, each group once."""
+    """Yields each group of services that share volumes with one of `services`, once. A group has at least two."""
     sharing = _Sharing(snapshot)
     for group in dict.fromkeys(sharing.linked_to(snapshot.services.get(each.id) or each) for each in services):
         if len(group.services) > 1:
@@ -330,7 +335,7 @@ def _companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _Sharing
 
 
 def _replicas(snapshot: Snapshot, service: Service, alone: _Group) -> Services:
-    """The service itself, if its new replicas join the node of its volumes. They do not if these are on several nodes."""
+    """The service itself, if new replicas must join the node of its volumes. Empty if these are on several nodes."""
     if not (alone.volumes and wants_one_node(snapshot, service)):
         return Services()
     found = alone.located()

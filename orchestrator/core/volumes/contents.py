@@ -1,14 +1,15 @@
 """All contents of a volume that the managers know, and whether tasks may use those of a node.
 
-The one rule: nothing uses, copies or backs up contents while newer or diverged ones are known (`versions`). The knowledge
-comes from the nodes' reports, also those of nodes that are down, and from the latest backup.
+The one rule: nothing uses, copies or backs up contents while newer or diverged ones are known (`versions`). The
+knowledge comes from the nodes' reports, also those of nodes that are down, and from the latest backup.
 
-A conflict stops running tasks, because each further write would have to be merged by hand. The managers never switch to the
-newer contents: a node only reports them, and the operator may have restored the old state on purpose.
-A backup alone only keeps new tasks from starting, because another swarm may have written it.
+A conflict stops running tasks, because each further write would have to be merged by hand. The managers never switch to
+the newer contents: a node only reports them, and the operator may have restored the old state on purpose. A backup
+alone only keeps new tasks from starting, because another swarm may have written it.
 
-Any node can report anything. So if a node that was given the volume has data, the reports of the other nodes do not count
-(`ignored_nodes`). Otherwise they do: a standalone container may have filled the volume, and a task must not start empty then.
+Any node can report anything. So if a node to which the managers assigned the volume has data, they ignore the reports
+of unassigned nodes (`ignored_nodes`). Otherwise they trust all reports: a standalone container may have filled the
+volume, and a task must not start empty then.
 """
 
 from collections import defaultdict
@@ -32,7 +33,7 @@ from orchestrator.core.volumes.writers import volume_names
 
 @dataclass(frozen=True)
 class Candidate:
-    """One set of contents. Without a node, it is the latest backup."""
+    """One version of a volume's files: a node's own volume, a copy, or the latest backup, which has no node."""
 
     contents: Contents
     node: Node | None = None
@@ -53,7 +54,7 @@ class Candidate:
 
     @property
     def is_standalone(self) -> bool:
-        """Whether no task has used it."""
+        """Whether only users or standalone containers have used this volume, and no task."""
         return self.used is not None and self.used.by_hand
 
     @property
@@ -61,7 +62,7 @@ class Candidate:
         return self.node is None or self.node.status.state == NODE_STATE_READY
 
     def __str__(self) -> str:
-        """What and where it is, with its date."""
+        """Says whether this is a volume, a copy or a backup, with its node and its date."""
         at = show_time(seconds_of(self.contents.contents_at), "")
         if self.node is None:
             return f"the backup of {at}"
@@ -76,9 +77,10 @@ class Candidate:
 
 
 def candidates(snapshot: Snapshot, name: str, *, also: str = "") -> list[Candidate]:
-    """The contents of the volume that count, sorted by node. The backup comes last.
+    """All known contents of the volume: the nodes' volumes and copies, sorted by node, and then the latest backup.
 
-    `also`: the id of a node whose report counts in any case, because the question is about that node."""
+    It leaves out the reports of `ignored_nodes`. `also` is the id of a node to include anyway, because the question is
+    about that node."""
     return list(_contents(snapshot, name, without=ignored_nodes(snapshot, name) - {also}))
 
 
@@ -94,20 +96,23 @@ def _contents(snapshot: Snapshot, name: str, *, without: set[str]) -> Iterator[C
 
 
 def nodes_with(snapshot: Snapshot, name: str) -> list[Node]:
-    """The nodes that report a volume of this name, and whose reports count."""
+    """The nodes that report a volume of this name, except for `ignored_nodes`."""
     ignored = ignored_nodes(snapshot, name)
     return [node for node in snapshot.nodes.with_volume(name) if node.id not in ignored]
 
 
 def not_given(snapshot: Snapshot, name: str) -> set[str]:
-    """The ids of the nodes that report contents of the volume, although the managers gave them neither it nor a copy."""
+    """The ids of the nodes that report the volume, although the managers never assigned it or a copy to them."""
     ids = set(snapshot.nodes.ids_not_given(name))
     volume = snapshot.table(kinds.VOLUME).by_name(name) if ids else None
     return ids if volume is None else ids - copy_holders(volume)  # their records follow with their next reports
 
 
 def ignored_nodes(snapshot: Snapshot, name: str) -> set[str]:
-    """The ids of the nodes whose reports of the volume do not count."""
+    """The ids of the nodes whose reports of the volume the managers do not trust.
+
+    These are the nodes to which they never assigned the volume. Empty unless an assigned node has files in the volume,
+    or a task that mounts it."""
     ids = not_given(snapshot, name)
     given = _contents(snapshot, name, without=ids) if ids else ()
     return ids if any(not each.is_empty or _has_task(snapshot, each.node_id, name) for each in given) else set()
@@ -135,7 +140,7 @@ _REPORTS: WeakKeyDictionary[NodeTable, dict[str, dict[str, _Reports]]] = WeakKey
 
 
 def reported_by(node: Node, name: str) -> Iterator[Candidate]:
-    """The node's own volume and its copy. A report that was cut to size may lack their versions."""
+    """The node's own volume of this name, and its copy. A truncated report may lack their versions."""
     description = node.description
     reports = _Reports(
         [each for each in description.used_volumes if each.name == name],
@@ -146,7 +151,7 @@ def reported_by(node: Node, name: str) -> Iterator[Candidate]:
 
 
 def reported_in(snapshot: Snapshot, node: Node, name: str) -> Iterator[Candidate]:
-    """`reported_by` for callers that ask about all volumes of a node, as a drain does. It sorts the reports only once."""
+    """Like `contents_reported_by`, but it indexes the node's reports once. A drain asks about all volumes of a node."""
     if snapshot.nodes.get(node.id) is not node:
         return reported_by(node, name)
     known = _REPORTS.setdefault(snapshot.nodes, {})
@@ -175,7 +180,7 @@ def _candidates_in(reports: _Reports, node: Node, name: str) -> Iterator[Candida
 
 
 def on_node(found: Sequence[Candidate], node_id: str, *, own: bool) -> Candidate | None:
-    """The node's own volume, or its copy."""
+    """The node's own volume among `found` if `own` is true, and otherwise its copy. None if it has none."""
     return next((each for each in found if each.node_id == node_id and each.is_own == own), None)
 
 
@@ -189,12 +194,12 @@ def rivals(ours: Contents, found: Sequence[Candidate]) -> list[Candidate]:
 
 
 def is_current(candidate: Candidate, found: Sequence[Candidate]) -> bool:
-    """Whether no known contents have writes that the candidate should have."""
+    """Whether the candidate is up to date: no other in `found` is newer or has diverged, and no node has taken over."""
     return not rivals(candidate.contents, found) and not versions.is_left_behind(candidate.contents)
 
 
 def best_first(found: Sequence[Candidate]) -> list[Candidate]:
-    """Sorts candidates by how many others they contain or supersede, then by how far they got."""
+    """Sorts candidates by how many others they contain or supersede, then by position in their history and date."""
 
     def beaten(one: Candidate) -> tuple[int, int, float]:
         relations = [versions.compare(one.contents, other.contents) for other in found if other is not one]
@@ -206,7 +211,9 @@ def best_first(found: Sequence[Candidate]) -> list[Candidate]:
 
 
 def terms_of(found: Sequence[Candidate]) -> list[Term]:
-    """The terms that a choice among these candidates supersedes."""
+    """The terms of these candidates and of their successors. Choosing among the candidates supersedes them all.
+
+    A `Term` identifies one decision about which contents are the volume."""
     return [term for each in found for term in (each.contents.version.term, each.contents.successor.term)]
 
 
@@ -215,7 +222,7 @@ def terms_of(found: Sequence[Candidate]) -> list[Term]:
 
 @dataclass(frozen=True)
 class ContentsConflict:
-    """Why the contents of a node must not be used."""
+    """A reason why tasks must not use a node's volume: newer or diverged contents exist elsewhere."""
 
     node_name: str
     ours: Contents
@@ -224,7 +231,7 @@ class ContentsConflict:
 
     @property
     def may_be_late_report(self) -> bool:
-        """Whether all conflicting contents may be copies of what running tasks write, and only their node's report is late."""
+        """Whether the newer contents may just be copies of this volume, whose own node reports late."""
         return not versions.is_left_behind(self.ours) and all(map(self._may_be_ours, self.rivals))
 
     @property
@@ -239,7 +246,7 @@ class ContentsConflict:
         return not other.is_own and is_same_term and (not ours or ours[-1].id in branches)
 
     def __str__(self) -> str:
-        """Completes a sentence that begins with the volume."""
+        """Describes the conflict. The text follows the volume's name in a sentence."""
         if not self.rivals:
             successor = self.ours.successor
             since = show_time(seconds_of(successor.since), "")
@@ -250,7 +257,9 @@ class ContentsConflict:
 
 
 def may_conflict(snapshot: Snapshot, name: str, also: str = "") -> bool:
-    """Whether any `candidates` are related to others. A quick check for volumes that thousands of nodes have."""
+    """Whether any contents of the volume have a version history, without which there can be no conflict.
+
+    This is a quick check for volumes that thousands of nodes have."""
     volume, related = snapshot.table(kinds.VOLUME).by_name(name), snapshot.nodes.with_history(name)
     ignored = ignored_nodes(snapshot, name) - {also} if related else set()
     return any(node.id not in ignored for node in related) or (volume is not None and volume.backup.HasField("newest"))
@@ -292,7 +301,7 @@ def adopted_contents(volume: Volume, found: Sequence[Candidate]) -> Candidate | 
 
 
 def awaited_node(snapshot: Snapshot) -> Node | None:
-    """A node that counts as ready, but has not reported its volumes since a recovery or a snapshot restore."""
+    """A ready node that has not reported its volumes since the swarm was recovered or restored, or None."""
     epoch = snapshot.cluster.restored_epoch if snapshot.cluster is not None else 0
     ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_READY)] if epoch else []
     return min((node for node in ready if node.status.epoch != epoch), key=node_name, default=None)

@@ -28,9 +28,10 @@ class Chosen(NamedTuple):
 
 
 class Demands:
-    """Remembers what the tasks of volumes demand. Keep it for one round, in which the volumes of a set ask for each other.
+    """Caches what the tasks of each volume require of a node. Keep it for one round of the control loop.
 
-    A set may have a thousand volumes, so each is read once, and questions about the others use only their ids."""
+    Each volume of a copy set asks about all the others, and a set may have a thousand volumes. So each is read once,
+    and later questions use only its id."""
 
     def __init__(self) -> None:
         self._of_service: dict[str, Demand] = {}  # by id
@@ -39,13 +40,13 @@ class Demands:
         self._precedence: dict[str, tuple[int, bool, str]] = {}  # likewise
 
     def on(self, snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
-        """The demands of all services that use the volume."""
+        """What each service that uses the volume requires of a node, such as its constraints and platform."""
         users, known = list(users_of(snapshot, volume)), self._of_service
         known |= {each.id: demand_on(snapshot, each) for each in users if each.id not in known}
         return [known[each.id] for each in users]
 
     def unfit_for_set(self, snapshot: Snapshot, volume: Volume) -> set[str]:
-        """The ids of the nodes that cannot run the tasks of all other volumes of the set."""
+        """The ids of the nodes that cannot run the tasks of some other volume in this volume's copy set."""
         others = _ids_of_others(snapshot, volume)
         for id_ in others.difference(self._unfit):
             demands = self.on(snapshot, snapshot.volumes[id_])
@@ -53,14 +54,16 @@ class Demands:
         return set().union(*set(map(self._unfit.__getitem__, others)))
 
     def followed(self, snapshot: Snapshot, volume: Volume) -> set[str]:
-        """The nodes with copies of the volume that leads the set: one with the most copies. Empty for that volume."""
+        """The ids of the nodes with copies of the copy set's leading volume. The other volumes prefer these.
+
+        The leading volume is one with the most copies. The result is empty for that volume itself."""
         others = _ids_of_others(snapshot, volume)
         self._precedence |= {id_: _precedence(snapshot.volumes[id_]) for id_ in others.difference(self._precedence)}
         *_, first = min([_precedence(volume), *map(self._precedence.__getitem__, others)])
         return set() if first == volume.id else {copy.node_id for copy in snapshot.volumes[first].copies}
 
     def sibling_ids(self, snapshot: Snapshot, volume: Volume) -> set[str]:
-        """The other volumes of the services that use this one."""
+        """The ids of the other volumes that tasks need together with this one."""
         found: set[str] = set()
         for service in possible_users(snapshot, volume.spec.name):
             if service.id not in self._together:
@@ -101,7 +104,7 @@ class _CopyChoice:
         self._followed = known.followed(snapshot, volume)
 
     def kept(self, complete: Collection[str], now: float) -> list[str]:
-        """The ids of the present nodes that keep their copies. If there are too many, those with a `complete` one stay."""
+        """The ids of the nodes that keep their copies. If there are too many, `complete` copies are preferred."""
         nodes = (self._snapshot.nodes[node_id] for node_id in self._present)
         good = [node for node in nodes if node.spec.availability != AVAILABILITY_DRAIN and awaited_until(node) > now]
         good.sort(key=lambda node: (self._is_unfit(node), node.id not in self._followed, node.id not in complete))
@@ -130,7 +133,7 @@ class _CopyChoice:
         return awaited_until(node) == float("inf") and not can_run(node, self._demands)
 
     def _has_better(self, node: Node) -> bool:
-        """Whether the tasks could not run with this node's copy, or not with the rest of their set, but with another's."""
+        """Whether another node is better for the copy: only that one can run the tasks, or has the copy set."""
         if self._is_unfit(node):
             return any(can_run(other, self._demands) for other in self._others())
         if self._followed and node.id not in self._followed:
@@ -144,7 +147,8 @@ class _CopyChoice:
 def rank(snapshot: Snapshot, volume: Volume, without: Collection[str], known: Demands | None = None) -> list[Node]:
     """The nodes that can receive the volume, best first.
 
-    These can run its tasks and those of its set, hold copies of the tasks' other volumes, and have the fewest copies."""
+    The best nodes can run its tasks and those of its copy set, hold copies of the tasks' other volumes, and have the
+    fewest copies."""
     known = known or Demands()
     demands, unfit_for_set = known.on(snapshot, volume), known.unfit_for_set(snapshot, volume)
     together, copies_on = known.sibling_ids(snapshot, volume), snapshot.volumes.ids_with_copy_on
@@ -159,7 +163,7 @@ def siblings(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
 
 
 def can_receive(node: Node | None) -> bool:
-    """Whether the node can get contents of volumes."""
+    """Whether the node can receive a copy or a moved volume: it is ready and not drained, and its disk is not full."""
     return (
         node is not None
         and node.status.state == NODE_STATE_READY

@@ -45,7 +45,7 @@ class Departure:
 
     @property
     def is_data(self) -> bool:
-        """Whether it must leave before the node may go."""
+        """Whether the volume must leave before the node may be removed. False for a snapshot, for example."""
         return self.cause not in MEANT_TO_STAY
 
     @property
@@ -76,7 +76,9 @@ def departures(snapshot: Snapshot, node: Node) -> list[Departure]:
 def drained_groups(
     snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]
 ) -> Iterator[tuple[Group, list[Cause]]]:
-    """The groups of these volumes, each with the causes of its members. A group needs a target if they all are `MOVES`."""
+    """Sorts these volumes into groups that move together, and says for each volume why it stays (or `MOVES`).
+
+    A group needs a target node only if all its volumes have `MOVES`."""
     reported = {used.name: used for used in node.description.used_volumes}
     for group in groups_of(snapshot, users, node, names):
         is_empty = all(reported.get(name, UsedVolume()).empty for name in group.names)  # the quicker check
@@ -87,7 +89,9 @@ def drained_groups(
 
 
 def is_dispensable(snapshot: Snapshot, group: Group) -> bool:
-    """Whether the group has no files, and its tasks can start elsewhere without it. A primary node would hold them."""
+    """Whether a drain may skip these volumes: they have no files, and their tasks can start elsewhere without them.
+
+    False if a task waits for them, or if a volume in use has a primary node, because tasks run only there."""
     volumes = (snapshot.volumes.on_node(name, group.node.id) or Volume() for name in group.names)
     tasks = (task for user in group.users for task in tasks_of_slot(snapshot, in_place_of(user.service, user.slot)))
     is_awaited = any(is_live(task) and task.status.cause == TASK_CAUSE_AWAITS_DATA for task in tasks)
@@ -96,13 +100,13 @@ def is_dispensable(snapshot: Snapshot, group: Group) -> bool:
 
 
 def move_of(snapshot: Snapshot, name: str, node: Node) -> Volume | None:
-    """The object of the node's volume, if that is moving away."""
+    """The stored `Volume` of this name, if it is moving away from the node. Otherwise None."""
     volume = snapshot.volumes.on_node(name, node.id)
     return volume if volume is not None and volume.home.node_id == node.id and volume.home.next_node_id else None
 
 
 def names_on(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
-    """The names of the node's volumes. Its report may be late or cut to size, so these include the volumes of its tasks."""
+    """The names of the node's volumes. They include those of its tasks, as its report may be late or truncated."""
     names = {used.name for used in node.description.used_volumes}
     names.update(volume.spec.name for volume in snapshot.volumes.with_primary(node.id))
     for owner in {(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}:
@@ -128,7 +132,7 @@ def _why_stays(snapshot: Snapshot, member: GroupedVolume, used: UsedVolume) -> C
 
 
 def _find_target(targets: Targets, rooms: Rooms) -> Cause:
-    """Why no node may get the group. If one may, the group takes its room, so that later groups do not count on it."""
+    """Reserves room on the first node that can take the volumes, and returns `MOVES`. Else returns why none can."""
     cause = control.STAY_CAUSE_NO_TARGET
     for node in sorted(targets.able(), key=lambda each: each.id):
         if targets.taken_name(node):
@@ -142,7 +146,7 @@ def _find_target(targets: Targets, rooms: Rooms) -> Cause:
 
 
 def _may_have_more(snapshot: Snapshot, node: Node) -> bool:
-    """Whether the node's report may lack volumes. It lists superseded contents last."""
+    """Whether the node's report may lack volumes: it was truncated before the superseded ones, which come last."""
     used = node.description.used_volumes
     if not used or not is_cut(node.description):
         return False

@@ -25,7 +25,9 @@ _WITH_DATA: WeakKeyDictionary[Snapshot, list[Service]] = WeakKeyDictionary()  # 
 
 
 def warn_of_dependents(snapshot: Snapshot, emptied: Iterable[Service]) -> str:
-    """A sentence that names the other services with data which know one of these. It ends with a space, unless it is empty."""
+    """A warning that names the other services with data whose settings mention one of the `emptied` services.
+
+    It ends with a space, unless it is empty."""
     services = {each.id: each for each in emptied}
     found = {
         each.spec.name
@@ -74,9 +76,9 @@ def _names_of(snapshot: Snapshot, service: Service) -> set[str]:
 
 
 def _may_reach(snapshot: Snapshot, client: Service, server: Service) -> bool:
-    """Whether they share their stack or a network. Many stacks have a service with the alias `db`.
+    """Whether the two services share their stack or a network. This matters because many stacks have a service `db`.
 
-    The services of another team never count, because the reader may not be allowed to know them."""
+    False for services of different teams, because the user may not be allowed to know them."""
     one, other = client.spec, server.spec
     if snapshot.teams.owner_of(one.name) != snapshot.teams.owner_of(other.name):
         return False
@@ -85,7 +87,7 @@ def _may_reach(snapshot: Snapshot, client: Service, server: Service) -> bool:
 
 
 def _settings_of(snapshot: Snapshot, service: Service) -> Iterator[bytes]:
-    """Its command, the values of its variables, its dependencies, and the contents of its configs."""
+    """Yields the service's command, the values of its variables, its dependencies, and the contents of its configs."""
     container = service.spec.task.container
     values = (each.partition("=")[2] for each in container.env)
     dependencies = (each.service for each in service.spec.depends_on)

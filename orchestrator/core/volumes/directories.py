@@ -1,7 +1,7 @@
-"""Finds the directories of hosts that bind slots to their nodes.
+"""Finds the bind-mounted host directories that *bind* slots, which means that they keep them on their nodes.
 
-A directory binds a numbered slot once a task of that slot has changed a file there. It never moves. The binding ends with the
-mount, with the service's label `swarm.fresh=true`, or with `volume promote --empty SERVICE:PATH`.
+A directory binds a numbered slot once a task of that slot has changed a file there. It never moves. The binding ends
+with the mount, with the service's label `swarm.fresh=true`, or with `volume promote --empty SERVICE:PATH`.
 """
 
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ from orchestrator.core.volumes.slot_data import data_of, data_of_service, in_pla
 
 
 class Directory(NamedTuple):
-    """A directory that binds a slot."""
+    """A host directory that keeps a slot on its node, because a task has changed files there."""
 
     service: Service
     data: SlotData
@@ -30,7 +30,7 @@ class Directory(NamedTuple):
 
 
 def directories_of(snapshot: Snapshot, task: Task) -> Iterator[Directory]:
-    """The directories that bind the task's slot, including those of its sidecars. Their nodes may have been removed."""
+    """The host directories that keep the task's slot or its sidecars on a node. That node may have been removed."""
     own = snapshot.services.get(task.service_id)
     for service in (own, *sidecars_of(snapshot, own.id)) if own is not None and task.slot else ():
         if data_mounts(service):
@@ -44,14 +44,16 @@ def directories_of_service(snapshot: Snapshot, service: Service) -> list[Directo
 
 
 def directories_on(snapshot: Snapshot, node_id: str) -> list[Directory]:
-    """The directories that bind slots to this node, by service and slot."""
+    """The host directories that keep slots on this node, sorted by service and slot."""
     services = sorted((each for each in snapshot.services if not each.removing), key=lambda each: each.spec.name)
     found = (each for service in services for each in directories_of_service(snapshot, service))
     return [each for each in found if each.data.node_id == node_id]
 
 
 def binds_slot(service: Service, data: SlotData) -> bool:
-    """Whether it is a directory on some node, and the service still mounts it, a part of it, or a directory above it."""
+    """Whether `data` is a host directory that keeps its slot on a node.
+
+    It does while the service still mounts it, a part of it, or a directory above it."""
     if data.kind != SlotData.KIND_DIRECTORY or not data.node_id or not data.slot:
         return False
     path = PurePosixPath(data.name)
@@ -60,6 +62,6 @@ def binds_slot(service: Service, data: SlotData) -> bool:
 
 
 def data_mounts(service: Service) -> list[Mount]:
-    """The mounts of directories that may bind the service's slots."""
+    """The service's bind mounts that may hold data. Empty if it has the label `swarm.fresh=true`."""
     mounts = () if is_fresh_service(service.spec) else service.spec.task.container.mounts
     return [each for each in mounts if each.type == MOUNT_TYPE_BIND and may_hold_data(each)]

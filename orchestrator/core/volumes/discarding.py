@@ -1,9 +1,11 @@
-"""Decides which anonymous volumes the nodes set aside (`Node.set_aside`), and which they remove at once (`Node.discarded`).
+"""Decides which anonymous volumes the nodes set aside (`Node.set_aside`), and which they remove at once
+(`Node.discarded`).
 
-They remove the volumes of services with `swarm.fresh=true`, and the surplus of those that are set aside.
-A service counts as removed only if the managers have seen its removal. One that is merely unknown may be
-newer than a restored snapshot, or of another swarm. Each node has its own list of these services, because it may return late.
-If another service mounts a volume by its name, that volume stays for good, like any named one.
+A volume that is set aside stays for a while, so that a rollback can restore it. Nodes remove the volumes of services
+with `swarm.fresh=true` at once, and also the `surplus_volumes` among those that are set aside. The volumes of a service
+are given up only if the managers have seen its removal. A service that is merely unknown may be newer than a restored
+snapshot, or of another swarm. Each node has its own list of the removed services, because it may return late. If
+another service mounts a volume by its name, that volume stays for good, like any named one.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -22,7 +24,7 @@ MAX_UNREPORTED = 32  # removed services of which a node reports no volume yet; t
 
 
 def discard_volumes(snapshot: Snapshot, now: float) -> Iterator[Change]:
-    """Updates the nodes' lists, and removes the objects of the volumes in them.
+    """Updates each node's lists of anonymous volumes to set aside or to remove, and removes their `Volume` objects.
 
     Call this before the reaper sees a removed service or an old task."""
     removing = sorted(service.id for service in snapshot.services.being_removed())
@@ -93,9 +95,10 @@ def _tell_nodes(
 def _remembered(
     node: Node, volumes: Mapping[str, AnonymousOwner], added: Collection[str], taken_over: set[str]
 ) -> list[str]:
-    """The ids of the removed services that the node's record keeps.
+    """The new `Node.removed_services`: the ids of the removed services that may still have volumes on the node.
 
-    A service is in `taken_over` if another service now mounts one of its volumes. It stays only while it owns others."""
+    A service is in `taken_over` if another service now mounts one of its volumes. It stays only while it owns
+    others."""
     reported = {owner.service_id for owner in volumes.values()}
     ids = [id_ for id_ in dict.fromkeys((*node.removed_services, *added)) if id_ in reported or id_ not in taken_over]
     forgotten = set([id_ for id_ in ids if id_ not in reported and id_ not in added][:-MAX_UNREPORTED])

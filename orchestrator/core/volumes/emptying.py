@@ -31,7 +31,7 @@ from orchestrator.core.volumes.slots import has_no_files
 
 @dataclass(frozen=True)
 class Replacement:
-    """A path that gets another volume. A name with placeholders makes one for each slot or node."""
+    """A mount path whose volume a change replaces. A name with placeholders gives one for each slot or node."""
 
     mounts: LeftMount
     after: ServiceSpec
@@ -52,7 +52,7 @@ class Replacement:
 
 
 def left_in_stack(snapshot: Snapshot, wanted: Sequence[ServiceSpec], *, prune: bool) -> list[LeftMount]:
-    """The mounts whose data a deployment leaves behind. `wanted` are services of one stack."""
+    """The mounts whose data a deployment would no longer use. `wanted` are the new specs of one stack's services."""
     stack = wanted[0].labels.get(STACK_LABEL) if wanted else None
     current = [each.spec for each in snapshot.services if stack and each.spec.labels.get(STACK_LABEL) == stack]
     return left_between(snapshot, current, wanted, prune=prune)
@@ -61,7 +61,9 @@ def left_in_stack(snapshot: Snapshot, wanted: Sequence[ServiceSpec], *, prune: b
 def left_between(
     snapshot: Snapshot, current: Sequence[ServiceSpec], wanted: Sequence[ServiceSpec], *, prune: bool = False
 ) -> list[LeftMount]:
-    """Like `left_mounts`, with the anonymous volumes that the nodes have seen. `current` are the specs of stored services."""
+    """The mounts whose data is no longer used if `wanted` replaces the stored specs `current`.
+
+    Unlike `left_mounts`, this includes the anonymous volumes that the nodes have reported."""
     seen = {}
     for service in (each for spec in current for each in snapshot.services.named(spec.name)):
         written = {each.volume.target: each.name for each in anonymous.of_service(snapshot, service)}
@@ -107,7 +109,7 @@ def _has_mounted(snapshot: Snapshot, task: Task, mount: Mount) -> bool:
 
 
 def _storage(snapshot: Snapshot, mount: Mount) -> VolumeSpec:
-    """The mount's spec of the volume, completed by its declaration."""
+    """The volume's spec from the mount, merged with the spec that the managers store for that volume."""
     spec = VolumeSpec()
     spec.MergeFrom(mount.volume.spec)
     if declared := snapshot.table(kinds.VOLUME).by_name(mount.source):

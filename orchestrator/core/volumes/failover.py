@@ -1,16 +1,18 @@
 """Decides which contents take over from a lost primary node, and when.
 
-The newest copy is promoted if the operator requests it (`promoted_node_id`), or after the volume's failover time. Removing the
-node changes neither. With a failover time, the old primary may still run tasks with the volume, and its lease must expire
-first. So `leaving_since` is committed as soon as the node is down: from then on no manager renews the lease.
-`TAKEOVER_DELAY` seconds later the lease has certainly expired.
-The tasks stay wanted meanwhile (`outages`). If the node returns first, `leaving_since` is withdrawn, and they continue.
+The newest copy is promoted if the operator requests it (`promoted_node_id`), or after the volume's failover time.
+Removing the node changes neither. With a failover time, the old primary may still run tasks with the volume, and its
+lease must expire first. So `leaving_since` is committed as soon as the node is down: from then on no manager renews the
+lease. `TAKEOVER_DELAY` seconds later the lease has certainly expired. The tasks stay wanted meanwhile (`outages`). If
+the node returns first, `leaving_since` is withdrawn, and they continue.
 
-A copy with a known difference gives way to another one that is almost as new.
-An unfit primary may still stop its tasks and send the rest. Then the copy takes over at once, as in a move.
-A primary that is up is lost too if it once reported the contents (`filled`) and no longer does. Then the operator decides.
+If a comparison has found wrong files in a copy, another copy that is almost as new is preferred. A primary node whose
+disk or tunnels do not work may still stop its tasks and send the rest. Then the copy takes over at once, as in a move.
+A primary that is up is lost too if it once reported the contents (`filled`) and no longer does. Then the operator
+decides.
 
-No automatic decision discards newer or diverged contents, except those of the lost primary and of a copy that gave way.
+No automatic decision discards newer or diverged contents, except those of the lost primary and of a copy with wrong
+files.
 """
 
 from collections.abc import Callable, Sequence
@@ -50,7 +52,9 @@ class LossClock(NamedTuple):
 
 
 def leave_unfit(snapshot: Snapshot, volume: Volume, node: Node, clock: LossClock) -> float | None:
-    """Replaces a primary node that is out of service, but may still send its last writes. See `replace_lost`."""
+    """Like `replace_lost_primary`, for a primary node that is out of service, but may still send its last writes.
+
+    The copy takes over at once when it has those writes. Returns when to decide again."""
     copy, primary = successor_copy(snapshot, volume), volume.home
     if copy is None:  # so the lease continues, and the tasks serve as well as they can
         return None
@@ -61,7 +65,9 @@ def leave_unfit(snapshot: Snapshot, volume: Volume, node: Node, clock: LossClock
 
 
 def replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:  # noqa: C901
-    """Changes `volume.home` if a copy or the operator's choice is due to take over. Returns when to decide again."""
+    """Gives the volume a new primary node (`volume.home`) once a failover or the operator's promotion is due.
+
+    Returns the wall-clock time at which to decide again, or None."""
     primary, now, waited = volume.home, clock.now, clock.waited
     if primary.next_node_id:  # this node may have the newest copy
         if primary.next_node_id not in [copy.node_id for copy in volume.copies]:
@@ -102,7 +108,7 @@ def _is_replaced(candidate: Candidate, volume: Volume) -> bool:
 
 
 def _joined_again(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
-    """The contents of a removed primary whose host has joined again."""
+    """The volume's current contents on the host of its removed primary node, if that host has joined again. Or None."""
     for each in found:
         is_that_host = each.node is not None and each.node.description.hostname == volume.home.removed.hostname
         is_its_volume = each.contents.version.term == volume.home.removed.contents.version.term
@@ -112,8 +118,9 @@ def _joined_again(volume: Volume, found: Sequence[Candidate]) -> Candidate | Non
 
 
 def successor_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
-    """The copy that takes over from a lost primary automatically. None if that would discard other contents, or
-    put the member of a quorum back."""
+    """The copy that takes over from a lost primary node automatically.
+
+    None if that would discard newer contents, or give a member of a quorum older data."""
     primary, found = volume.home, candidates(snapshot, volume.spec.name)
     lost = on_node(found, primary.node_id, own=True)
     last = primary.removed.contents if lost is None else lost.contents
@@ -141,7 +148,7 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
 
 
 def _can_join(snapshot: Snapshot, other: Volume, lost: Volume, node: Node) -> bool:
-    """Whether another volume of a lost volume's set can continue on the node, or does so already."""
+    """Whether `other`, a volume in the copy set of `lost`, can fail over to the node, or is there already."""
     if other.home.node_id != lost.home.node_id:
         return other.home.node_id == node.id
     has_copy = any(copy.node.id == node.id for copy in copies_of(snapshot, other))

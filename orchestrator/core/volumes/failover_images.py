@@ -40,7 +40,7 @@ def copy_nodes(snapshot: Snapshot, service: Service) -> set[str]:
 
 
 def able_nodes(snapshot: Snapshot, service: Service, node_ids: Set[str]) -> set[str]:
-    """Those of the nodes on which the service's pod may run."""
+    """The ids among `node_ids` of the nodes that meet the constraints and the platform of the service's pod."""
     demands = [demand_on(snapshot, each) for each in pod_services(snapshot, service)] if node_ids else []
     return {node.id for node in map(snapshot.nodes.get, node_ids) if node is not None and can_run(node, demands)}
 

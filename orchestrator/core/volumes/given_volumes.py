@@ -1,10 +1,13 @@
-"""Keeps the record of the volumes that the managers gave a node (`Node.given`). `contents` decides with it which reports count.
+"""Maintains `Node.given`, the list of the volumes that the managers have assigned to a node.
 
-A node is given a volume with a task that mounts it, as its primary node, with a copy or a clone, and when a user restores the
-volume there. The record outlasts these roles, because the contents do. It forgets a volume when the node stops reporting it.
+`contents` uses that list to decide which reports of volumes it trusts.
 
-The managers cannot know the past of a node that joins, or that returns after the upgrade or after a restore of the swarm. So
-everything in its first report counts as given.
+A node is given a volume with a task that mounts it, as its primary node, with a copy or a clone, and when a user
+restores the volume there. The record outlasts these roles, because the contents do. It forgets a volume when the node
+stops reporting it.
+
+The managers cannot know the past of a node that joins, or that returns after the upgrade or after a restore of the
+swarm. So they add every volume in its first report to the list.
 """
 
 from collections import defaultdict
@@ -28,14 +31,18 @@ MAX_UNREPORTED = 64  # names in a record that the node does not report; the olde
 
 
 def record_of(node: Node) -> GivenVolumes | None:
-    """The node's record. A ready node that has none yet is given what it has reported. None: its next report is its first."""
+    """The list of the volumes that the managers have assigned to the node.
+
+    A ready node without a list gets all that it has reported. For other nodes without one, the result is None."""
     if node.HasField("given"):
         return node.given
     return GivenVolumes(names=sorted(_held(node))) if _is_ready(node) else None
 
 
 def after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolumes | None:
-    """The record of a node whose description or state changes. None if it has none yet."""
+    """The new `Node.given`, the list of assigned volumes, after the node's description or state has changed.
+
+    None if the node has no list yet, and is not ready."""
     record, held = record_of(old), _held(new)
     if record is None and not _is_ready(new):
         return None
@@ -49,7 +56,7 @@ def after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolumes | Non
 
 
 def give_volumes(snapshot: Snapshot, node_id: str, names: Collection[str]) -> list[Change]:
-    """Records volumes that the node may not have reported yet."""
+    """Adds volumes to `Node.given`, so that the managers trust the node's reports of them. These may come later."""
     node = snapshot.nodes.get(node_id)
     record = None if node is None else record_of(node)
     if node is None or record is None or not (added := set(names).difference(record.names)):
@@ -60,7 +67,9 @@ def give_volumes(snapshot: Snapshot, node_id: str, names: Collection[str]) -> li
 
 
 def before_forgetting(before: Snapshot, after: Snapshot, changes: Iterable[Change]) -> list[Change]:
-    """Records the volumes of the tasks that `changes` remove, because the report of a short task's volume may come later."""
+    """Adds the volumes of the tasks that `changes` remove to `Node.given`.
+
+    The node may report the volume of a short task only after that task is gone."""
     by_node: dict[str, list[Task]] = defaultdict(list)
     for change in changes:
         task = before.tasks.get(change.id) if isinstance(change, Remove) and change.kind is kinds.TASK else None
@@ -71,7 +80,7 @@ def before_forgetting(before: Snapshot, after: Snapshot, changes: Iterable[Chang
 
 
 def before_roles_end(snapshot: Snapshot, changes: Iterable[Change]) -> list[Change]:
-    """Records the volumes for which `changes` no longer choose a node, because the report of its copy may come later.
+    """Adds a volume to `Node.given` if `changes` take its copy from that node, which may still report the copy later.
 
     That happens when a move is given up, or another node gets the copy. `changes` must not change any node."""
     by_node: dict[str, list[str]] = defaultdict(list)
@@ -96,7 +105,7 @@ def _held(node: Node) -> set[str]:
 
 
 def _with_role(snapshot: Snapshot, node: Node, names: set[str]) -> set[str]:
-    """The volumes among `names` that a task of the node mounts, or for which the node was chosen."""
+    """The volumes among `names` that a task of the node mounts, or of which the node should hold a copy or a clone."""
     revisions = {each.id for each in snapshot.revisions.may_mount(names)} if names else set()
     tasks = (task for task in snapshot.tasks.on_node(node.id) if task.revision_id in revisions)
     mounted = set(_mounted(snapshot, node.id, tasks)) if revisions else set()

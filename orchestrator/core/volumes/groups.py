@@ -36,7 +36,7 @@ MOVES = control.STAY_CAUSE_UNSPECIFIED
 
 @dataclass(frozen=True)
 class GroupedVolume:
-    """The volume that one node has under a name."""
+    """One volume of a node, with the slots that use it and the reason why it cannot move, if there is one."""
 
     name: str
     users: Sequence[User]  # the slots that have this volume, or will get it
@@ -90,7 +90,7 @@ def groups_of(snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]
 
 
 def lacks(node: Node, name: str) -> bool:
-    """Whether a complete report of the node has no files of that name."""
+    """Whether the node is ready, and its complete report has no volume or copy of that name."""
     is_reporting = node.status.state == NODE_STATE_READY and not is_cut(node.description)
     return is_reporting and not any(reported_by(node, name))
 
@@ -113,7 +113,7 @@ def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> GroupedV
 
 
 def _cause_in_mounts(snapshot: Snapshot, users: Users, volume: Volume, name: str, node: Node) -> Cause:
-    """Why the volume stays if no slot can take it along: it belongs to its node, or its contents are gone."""
+    """Why the volume cannot move with a slot: it belongs to its node, or its contents are gone. Else `MOVES`."""
     mounts = users.mounts(name)
     if any(each.is_global for each in mounts):
         return control.STAY_CAUSE_GLOBAL
@@ -125,7 +125,7 @@ def _cause_in_mounts(snapshot: Snapshot, users: Users, volume: Volume, name: str
 
 
 def _cause_in_use(snapshot: Snapshot, here: Sequence[User], volume: Volume, name: str, node: Node) -> Cause:
-    """Why the volume stays if something on its node holds it: a directory, a conflict or a standalone container."""
+    """Why the volume cannot move now: a host directory, a conflict or a standalone container. Otherwise `MOVES`."""
     if any(user.is_kept and _has_directory(snapshot, user, node) for user in here):
         return control.STAY_CAUSE_LINKED
     if _is_in_doubt(snapshot, volume, name, node):
@@ -136,7 +136,7 @@ def _cause_in_use(snapshot: Snapshot, here: Sequence[User], volume: Volume, name
 
 
 def is_superseded(snapshot: Snapshot, name: str, node: Node) -> bool:
-    """Whether other contents have taken the place of the node's volume."""
+    """Whether the node's volume is outdated, because a move, failover, promotion or restore has replaced it."""
     if _was_given_up(snapshot, name, node):
         return True
     if not may_conflict(snapshot, name, node.id):

@@ -105,13 +105,13 @@ def has_slot_volumes(task: TaskSpec) -> bool:
 
 
 def volume_sets(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
-    """The volumes with a primary node that tasks of the service need together: one set, or one for each slot."""
+    """Yields the volumes with a primary node that a task needs together: one list, or one for each slot."""
     spec = service.spec
     return (list(volumes_with_primary(snapshot, spec.task, spec.name, slot)) for slot in slots_of(snapshot, service))
 
 
 def uses(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
-    """Whether a slot of the stored service mounts the volume. It need not be declared."""
+    """Whether a slot of the stored service mounts the volume. The volume need not be in the store."""
     spec, name = service.spec, volume.spec.name
     if volume.HasField("namesake"):
         return spec.name in volume.namesake.services
@@ -123,7 +123,7 @@ def uses(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
 
 
 def _volume_sources(snapshot: Snapshot, service: Service) -> _Sources:
-    """Remembers the answer, because a round may ask for each volume of the service."""
+    """The names of the volumes that the service mounts. Cached, because a round may ask once for each volume."""
     known = _SOURCES.setdefault(snapshot.services, {})
     if service.id not in known:
         sources = {mount.source for mount in volume_mounts(service.spec.task)}
@@ -133,14 +133,14 @@ def _volume_sources(snapshot: Snapshot, service: Service) -> _Sources:
 
 
 def slots_of(snapshot: Snapshot, service: Service) -> list[int]:
-    """One slot for each set of volumes that tasks of the service have."""
+    """The numbers of the service's slots if their volumes may differ. Otherwise `[0]`, which stands for all slots."""
     differ = has_slot_volumes(service.spec.task) or snapshot.volumes.namesakes_of(service.spec.name)
     slots = snapshot.tasks.slots(service.id) if differ or anonymous.has_anonymous_data(snapshot, service) else ()
     return sorted({tasks[0].slot for _, tasks in slots}) or [0]
 
 
 def stops_service(primary: VolumeHome, service_id: str) -> bool:
-    """Whether the service must not use the volume on its primary node any more."""
+    """Whether a move or failover of the volume requires the service's tasks on the primary node to stop."""
     return primary.HasField("leaving_since") or (bool(primary.next_node_id) and service_id in primary.stopping_first)
 
 
@@ -173,7 +173,7 @@ def is_gone(snapshot: Snapshot, volume: Volume) -> bool:
 
 
 def where_lost(snapshot: Snapshot, volume: Volume) -> str:
-    """Completes a sentence that begins with a lost volume."""
+    """Says where a lost volume is, as in `is on node-1, which is down`. The text follows the volume's name."""
     primary = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
     if is_gone(snapshot, volume):
         return f"{MISSING} {primary}"
@@ -189,7 +189,7 @@ def report_of(node: Node | None, volume: Volume) -> HeldVolume:
 def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[CompleteCopy]:
     """All complete copies of a volume outside its primary node, the newest first. Some of their nodes may be down.
 
-    Only nodes that the managers chose count, so no other node can claim a volume."""
+    It includes only the nodes that the managers chose, so no other node can claim a volume."""
     chosen = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} - {volume.home.node_id}
     nodes = (snapshot.nodes[node_id] for node_id in chosen if node_id in snapshot.nodes)
     found = {
@@ -205,19 +205,19 @@ def others_in_set(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
 
 
 def recent_for(volume: Volume) -> float:
-    """The seconds for which a copy of the volume counts as recent."""
+    """The age in seconds up to which a copy of the volume is recent: two copy intervals, but at least five minutes."""
     return max(RECENT, 2 * seconds_of(volume.spec.copies.every))
 
 
 def has_difference(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
-    """Whether the node's copy of the volume is known to differ, or that of another volume which must follow it."""
+    """Whether a comparison has found wrong files in the node's copy of this volume, or of another in its copy set."""
     return any(report_of(node, each).comparison.differing for each in (volume, *others_in_set(snapshot, volume)))
 
 
 def avoided_for(
     snapshot: Snapshot, volume: Volume, copy: CompleteCopy, copies: Sequence[CompleteCopy]
 ) -> list[CompleteCopy]:
-    """The copies with a known difference that rank below `copy`, although they may be a few rounds newer."""
+    """The copies with wrong files to which `copy` is preferred, although they may be slightly newer."""
     if has_difference(snapshot, volume, copy.node):
         return []
     until = seconds_of(copy.held.contents_at) + recent_for(volume)
@@ -231,8 +231,9 @@ def avoided_for(
 
 
 def newest_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
-    """The newest copy on a node that is up. If possible, the constraints of its services allow the node, and the copy has
-    no known difference."""
+    """The newest copy on a node that is up.
+
+    It prefers a node that meets the constraints of the volume's services, and then a copy without wrong files."""
     reachable = [copy for copy in copies_of(snapshot, volume) if copy.is_reachable]
     avoided = {each.node.id for copy in reachable for each in avoided_for(snapshot, volume, copy, reachable)}
     return min(
@@ -269,19 +270,20 @@ def to_allow(service: Service, node: Node) -> str:
 
 
 def to_allow_users(snapshot: Snapshot, volume: Volume, node: Node) -> str:
-    """Like `to_allow`, for all services that use the volume."""
+    """The commands that remove the constraints which keep the volume's services off the node, or an empty string."""
     return " && ".join(sorted(filter(None, (to_allow(each, node) for each in users_of(snapshot, volume)))))
 
 
 def origin_of_constraints(snapshot: Snapshot, volume: Volume, node: Node) -> Origin:
-    """The origin of the constraints that `to_allow_users` removes. If some are those of a stack, it is that stack."""
+    """Where the constraints that keep the volume's services off the node are defined: in a stack, if any are."""
     users = (each for each in users_of(snapshot, volume) if to_allow(each, node))
     return max((origin_of(snapshot, each.spec.labels) for each in users), default=Origin())
 
 
 def left_behind(snapshot: Snapshot, volume: Volume, node: Node) -> str:
-    """Another volume of its services that has no copies: it is on the same primary, but not on `node`. Empty if there is
-    none."""
+    """The name of another volume of the same services that has no copies, and that a failover to `node` would lack.
+
+    That volume is on the same primary node, but not on `node`. Empty if there is none."""
     for service in users_of(snapshot, volume):
         for mount in service.spec.task.container.mounts:
             declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or Volume()
@@ -306,7 +308,9 @@ def set_primary(
     keeps_own: bool = False,
     given_up: Sequence[Candidate] = (),
 ) -> None:
-    """Makes a node the primary, in a generation that no known contents have. `VolumeHome` explains the other arguments."""
+    """Makes a node the volume's primary node, with a higher generation than all known contents. Changes `volume`.
+
+    `VolumeHome` explains `contents_at` and `keeps_own`. The new contents supersede those in `given_up`."""
     known = (each.contents.generation for each in candidates(snapshot, volume.spec.name, also=node_id))
     primary = VolumeHome(
         node_id=node_id,
@@ -334,5 +338,5 @@ def _last_comparison(node: Node, volume: Volume) -> CopyComparison:
 
 
 def note_rewind(volume: Volume, to: Timestamp) -> None:
-    """Records that the new primary node of the volume has its contents of an earlier time."""
+    """Records that the volume has gone back to its contents of the time `to`, and has lost the later writes."""
     volume.rewind.CopyFrom(Rewind(to=to, at=volume.home.since))

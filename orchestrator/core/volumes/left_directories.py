@@ -1,7 +1,7 @@
-"""Passes the directories that bound the slots of a removed service on to the service that takes its place.
+"""Lets the service that replaces a removed one return to the nodes with its bind-mounted host directories.
 
-That is a new service with the same name, or one of the same stack that mounts the directory, as after a renamed key. Nodes
-report their volumes, but not their directories. So the managers keep a list of them (`Cluster.left_directories`).
+That is a new service with the same name, or one of the same stack that mounts the directory, as after a renamed key.
+Nodes report their volumes, but not their directories. So the managers keep a list of them (`Cluster.left_directories`).
 """
 
 from collections.abc import Iterable, Iterator
@@ -19,7 +19,9 @@ MAX_LEFT = 1000  # directories in the list; the oldest go first
 
 
 def remember_directories(snapshot: Snapshot, service_ids: Iterable[str]) -> Iterator[Change]:
-    """Updates the list after a change of these services. Call this before the reaper sees a removed one."""
+    """Updates `Cluster.left_directories` after a change of these services.
+
+    Call this before the reaper sees a removed service."""
     changed = filter(None, map(snapshot.services.get, service_ids))
     if snapshot.cluster is None or not any(
         (each.removing or each.slot_data) and _may_be_bound(each) for each in changed
@@ -33,7 +35,9 @@ def remember_directories(snapshot: Snapshot, service_ids: Iterable[str]) -> Iter
 
 
 def inherited_directories(snapshot: Snapshot, service: Service) -> list[SlotData]:
-    """The `slot_data` of a new service. It does not wait for a node that was removed after its predecessor."""
+    """The host directories that a new service takes over from a removed one, as its `slot_data`.
+
+    It leaves out a directory whose node was removed after that service, so the new one does not wait for that node."""
     left = [each for each in _left(snapshot) if binds_slot(service, each.data)] if _may_be_bound(service) else []
     names = [each.service_name for each in left if each.stack and each.stack == _stack_of(service)]
     predecessor = service.spec.name
@@ -44,7 +48,7 @@ def inherited_directories(snapshot: Snapshot, service: Service) -> list[SlotData
 
 
 def _left(snapshot: Snapshot) -> list[LeftDirectory]:
-    """The list, with the directories of the services that are being removed, and without those that were passed on."""
+    """The host directories of removed services, and of those being removed, that no other service has taken over."""
     left = {_key(each): each for each in (snapshot.cluster or Cluster()).left_directories}
     if not left and not snapshot.services.being_removed():
         return []

@@ -1,4 +1,4 @@
-"""What moves have left behind: older contents of a volume, all of whose writes its primary node has."""
+"""Finds the old contents that moves have left on other nodes. The volume's primary node has all their writes."""
 
 from collections.abc import Iterator
 from typing import NamedTuple

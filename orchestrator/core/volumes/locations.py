@@ -73,13 +73,15 @@ def locate(
 
 
 def awaited_anonymous(snapshot: Snapshot, task: Task, now: float) -> Iterator[Location]:
-    """The anonymous volumes without which the task must not start. A sidecar's main task has waited for it."""
+    """The locations of the anonymous volumes without which the task must not start.
+
+    A sidecar has none, because its main task has already waited for them."""
     for each in () if task.partner_id else anonymous.awaited(snapshot, task, now):
         yield Location(each.node_id, each, anonymous.awaited_until(snapshot, each))
 
 
 def _last_location(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Location | None:
-    """Where the slot has left files, or may have."""
+    """The node where the slot has left files, or may have. None if there is none."""
     last = primary_of(snapshot, task, spec) if spec.container.mounts and leaves_files(spec) else None
     if last is not None and has_data_on(snapshot, task, spec, last):
         return Location(last.node_id, last.data)

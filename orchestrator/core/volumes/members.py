@@ -1,8 +1,9 @@
-"""Finds the volumes of the members of clusters.
+"""Finds the volumes of the members of clustered programs, such as etcd.
 
-A member's volume holds its votes and the writes that it has confirmed. With an older copy, it breaks these promises, and
-the program may crash or lose confirmed writes. An empty member can even make the others copy its empty state. So a declared
-member gets no older contents alone, and advice for a service that only looks like a member begins with a warning.
+A member's volume holds its votes and the writes that it has confirmed. With an older copy, it breaks these promises,
+and the program may crash or lose confirmed writes. An empty member can even make the others copy its empty state. So a
+declared member gets no older contents alone, and advice for a service that only looks like a member begins with a
+warning.
 """
 
 from collections.abc import Iterator
@@ -23,7 +24,7 @@ from orchestrator.core.volumes.homes import slots_of, users_of
 
 
 class MemberSlot(NamedTuple):
-    """The member that uses a volume."""
+    """The member of a clustered program that uses a volume: its service and its slot."""
 
     group: str  # the name of the group's first service
     service: str
@@ -31,9 +32,10 @@ class MemberSlot(NamedTuple):
 
 
 def group_of(snapshot: Snapshot, spec: ServiceSpec) -> list[ServiceSpec]:
-    """The services of its declared or guessed group, by name, and including it. Empty if it has none.
+    """The services that form a cluster with `spec`, including it, sorted by name. Empty if it is in no cluster.
 
-    The guess may choose a sentence of the advice or the forecast, but never a node."""
+    The label `swarm.quorum` decides. Without it, the cluster is guessed from the specs. A guess may change advice or a
+    forecast, but never the choice of a node."""
     if quorum := quorum_of(spec):
         return [each.spec for each in services_of(snapshot, quorum)]
     named = partial(snapshot.services.with_host_name, spec.labels.get(STACK_LABEL, ""))
@@ -41,7 +43,7 @@ def group_of(snapshot: Snapshot, spec: ServiceSpec) -> list[ServiceSpec]:
 
 
 def quorum_using(snapshot: Snapshot, volume: Volume) -> Quorum | None:
-    """The declared quorum of the member that writes to the volume. None for a quorum of one, which is whole by itself."""
+    """The quorum (`swarm.quorum`) of the service that writes to the volume. None unless it has several members."""
     quorums = (quorum_of(service.spec) for service, _ in _writers(snapshot, volume))
     return next((each for each in quorums if each and len(members_of(snapshot, each)) > 1), None)
 
@@ -55,7 +57,7 @@ def why_needed(snapshot: Snapshot, volume: Volume) -> str:
 
 
 def volumes_of(snapshot: Snapshot, quorum: Quorum) -> set[str]:
-    """The names of the volumes that its members write to."""
+    """The names of the volumes that the quorum's members write to."""
     return {name for each in members_of(snapshot, quorum) for name in _written(each.service.spec, each.slot)}
 
 
@@ -64,7 +66,7 @@ def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
 
 
 def member_using(snapshot: Snapshot, volume: Volume) -> MemberSlot | None:
-    """The slot that writes to the volume, if it should stay apart from its peers or its recorded cluster."""
+    """The slot that writes to the volume, if it is a cluster's member that should stay apart from the others."""
     for service, slot in _writers(snapshot, volume):
         if cluster := earlier_role_of(snapshot, service).cluster:
             return MemberSlot(cluster, service.spec.name, slot)
@@ -74,7 +76,7 @@ def member_using(snapshot: Snapshot, volume: Volume) -> MemberSlot | None:
 
 
 def may_be_member(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether a declared or guessed member writes to the volume."""
+    """Whether a service that writes to the volume is a cluster's member, by its label `swarm.quorum` or by a guess."""
     return any(group_of(snapshot, service.spec) for service, _ in _writers(snapshot, volume))
 
 

@@ -1,4 +1,4 @@
-"""Checks the changes of a service's volume mounts. Only a node knows the options of its volumes, so it has the last word."""
+"""Checks the changes of a service's volume mounts. The nodes check again, because only they know a volume's options."""
 
 from collections.abc import Iterator
 

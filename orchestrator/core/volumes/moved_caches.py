@@ -1,6 +1,7 @@
-"""Lets a cache fail over although it has a primary node.
+"""Lets the tasks of a cache volume start empty elsewhere when the cache's primary node is lost.
 
-A drain also moves a volume that no service uses, or that two use during a rename. Nothing shows then that it is a cache.
+A cache can get a primary node from a drain. That also moves a volume that no service uses, or that two use during a
+rename. Nothing shows then that it is a cache.
 """
 
 from swarm.v1.types_pb2 import Volume
@@ -12,7 +13,7 @@ from orchestrator.core.volumes.homes import is_lost, users_of
 
 
 def release_lost_cache(snapshot: Snapshot, volume: Volume) -> list[Change]:
-    """Takes the lost primary node from a volume that is a cache without it. Empty for other volumes.
+    """The change that clears the lost primary node of a cache volume, so that its tasks start empty. Empty for others.
 
     Its service must have run, because only its open port may show that it is a database."""
     if not volume.home.node_id or volume.HasField("namesake") or not is_lost(snapshot, volume):

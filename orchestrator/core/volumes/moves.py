@@ -1,8 +1,8 @@
-"""Begins and gives up the moves of volumes. `controllers.volumes.moving` carries them out.
+"""Begins and cancels the moves of volumes to other nodes. `controllers.volumes.moving` carries them out.
 
-A volume gets its object and its primary node with its first move. A *namesake* is one of several unrelated volumes that have
-the same name on different nodes. It has an object only while it moves. Afterwards the record of its slot (`slot_data`) says
-where it is.
+A volume gets its stored `Volume` object and its primary node with its first move. A *namesake* is one of several
+unrelated volumes that have the same name on different nodes. It has an object only while it moves. Afterwards the
+record of its slot (`slot_data`) says where it is.
 """
 
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ from orchestrator.core.volumes.users import Users
 def sent_to(
     snapshot: Snapshot, users: Users, group: Group, node_id: str, now: float, *, ids: IdSource
 ) -> Iterator[Volume]:
-    """The objects of the group's volumes, as they are when they begin to move to that node."""
+    """Yields the `Volume` objects to store so that the group's volumes begin to move to that node."""
     for member in group.members:
         known = snapshot.volumes.on_node(member.name, group.node.id)
         if known is not None and (known.home.node_id or not member.is_namesake):
@@ -59,16 +59,16 @@ def give_up_move(home: VolumeHome) -> None:
 
 
 def give_up_moves(snapshot: Snapshot, group: Group) -> Iterator[Change]:
-    """Keeps all volumes of the group on their node."""
+    """Cancels the moves of the group's volumes, so that they stay on their node."""
     for volume in map(copy_of, filter(None, (move_of(snapshot, name, group.node) for name in group.names))):
         give_up_move(volume.home)
         yield Update(volume)
 
 
 def end_namesake(snapshot: Snapshot, volume: Volume) -> list[Change]:
-    """Removes the object of a namesake whose move has ended, and records where its slot has the volume now.
+    """Removes the temporary `Volume` object after the move of a volume whose name other nodes use too (a namesake).
 
-    Empty while the object is still needed."""
+    It also records where the slot has the volume now. Empty while the object is still needed."""
     node, namesake = snapshot.nodes.get(volume.home.node_id), volume.namesake
     removal: list[Change] = [Remove(kinds.VOLUME, volume.id)]
     if node is None:
@@ -88,7 +88,7 @@ def end_namesake(snapshot: Snapshot, volume: Volume) -> list[Change]:
 
 
 def _has_yet_to_hear(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether the old node of a namesake is up, and does not know yet that its contents are superseded."""
+    """Whether the node that a volume has left is up, and does not know yet that its contents are superseded."""
     source = snapshot.nodes.get(volume.namesake.source_node_id)
     if source is None or source.status.state != NODE_STATE_READY or source.id == volume.home.node_id:
         return False

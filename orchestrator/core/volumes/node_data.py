@@ -1,7 +1,7 @@
-"""What would be lost with a node: its volumes, whether or not anything uses them, and the directories that bind slots.
+"""Lists what would be lost with a node: its volumes, used or not, and the host directories with the data of slots.
 
-The forecast names all of it. A node may not leave while it has the only contents of any of it (`only_on`).
-This builds on `departures`, so a node may go if its drain has left no data behind.
+The forecast of a host's loss names all of it. A node may not leave the swarm while it has the only contents of any of
+it (`data_only_on`). This builds on `departures`, so a node may leave if its drain has left no data behind.
 """
 
 from collections.abc import Iterator, Sequence
@@ -47,7 +47,7 @@ class NodeData:
 
     @property
     def is_superseded(self) -> bool:
-        """Whether the volume has continued from other contents, which may lack writes of these."""
+        """Whether other contents have replaced this data. They may lack some of its writes."""
         return self.cause == control.STAY_CAUSE_SUPERSEDED
 
     @property
@@ -73,7 +73,7 @@ def data_of_node(snapshot: Snapshot, node: Node) -> list[NodeData]:
 
 
 def only_on(snapshot: Snapshot, node: Node) -> list[NodeData]:
-    """The data that keeps the node from leaving."""
+    """The data that keeps the node from leaving the swarm, because no copy or backup would survive it."""
     return [each for each in data_of_node(snapshot, node) if each.is_sole]
 
 
@@ -100,7 +100,7 @@ def _own(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
 
 
 def _is_contained(snapshot: Snapshot, name: str, node: Node) -> bool:
-    """Whether the volume of another node has all writes of this one: after a move, or if its host has joined again."""
+    """Whether another node's volume has all writes of this node's, as after a move, or after its host has rejoined."""
     found = candidates(snapshot, name, also=node.id)
     own = on_node(found, node.id, own=True)
     if own is None or not (own.contents.version.branches or own.contents.volume_id):
@@ -116,7 +116,7 @@ def _is_on_another_node(contents: Candidate, node: Node) -> bool:
 def _outlasts(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
     """Whether the volume has a copy on another node that is not down, or a backup that is not on this node's host.
 
-    What an unfinished move has sent is no such copy: it lacks the last writes, and the user has asked for none."""
+    It ignores what an unfinished move has sent. That lacks the last writes, and the user has not asked for a copy."""
     holders = (each.node for each in copies_of(snapshot, volume) if volume.spec.copies.count)
     if any(each.id != node.id and each.status.state != NODE_STATE_DOWN for each in holders):
         return True

@@ -1,8 +1,9 @@
-"""Gives volumes the copies and backups of the pattern that matches their name.
+"""Gives volumes the copy and backup settings of the pattern, such as `shop_*`, that matches their name.
 
-It starts from the nodes' reports, so it does not matter which program made a volume. Nodes report neither caches nor volumes
-with options. A volume gets a declaration like the one that a user would write, and `Volume.model` remembers the pattern. It
-follows that pattern until a user gives it other copies or backups. If the pattern is removed, it keeps what it has.
+It starts from the nodes' reports, so it does not matter which program made a volume. Nodes report neither caches nor
+volumes with options. A volume gets a declaration like the one that a user would write, and `Volume.model` remembers the
+pattern. It follows that pattern until a user gives it other copies or backups. If the pattern is removed, it keeps what
+it has.
 """
 
 from collections.abc import Callable, Iterator
@@ -26,7 +27,7 @@ MAX_CHANGED = 100  # volumes in one round; their changes start the next one
 
 
 def pattern_for(snapshot: Snapshot, name: str) -> VolumeSpec | None:
-    """The most precise pattern that matches. One of a team covers only that team's volumes, and any other those of no team."""
+    """The most precise pattern that matches the volume's name. Both must belong to the same team, or to none."""
     found = [each.spec for each in snapshot.table(kinds.VOLUME_PATTERN) if matches(each.spec.name, name)]
     if not found or is_superseded_volume(name) or owner_of_anonymous(name) or clone_owning(snapshot, name):
         return None
@@ -36,7 +37,7 @@ def pattern_for(snapshot: Snapshot, name: str) -> VolumeSpec | None:
 
 
 def follows_pattern(volume: Volume) -> bool:
-    """Whether its copies and backups are those that the managers gave it, and not a user's."""
+    """Whether the volume still has the copy and backup settings that the managers gave it, and none from a user."""
     spec, model = volume.spec, volume.model
     return volume.HasField("model") and (spec.copies, spec.backups) == (model.copies, model.backups)
 
@@ -89,7 +90,7 @@ def _has_one_home(snapshot: Snapshot, users: Users, name: str) -> bool:
 
 
 def _is_mere_claim(snapshot: Snapshot, name: str) -> bool:
-    """Whether the files that count are on a worker to which the managers never gave the volume."""
+    """Whether a worker reports files in the volume, although the managers never assigned the volume to it."""
     workers = {id_ for id_ in not_given(snapshot, name) if snapshot.nodes[id_].role != NODE_ROLE_MANAGER}
     return any(each.node_id in workers and not each.is_empty for each in candidates(snapshot, name))
 

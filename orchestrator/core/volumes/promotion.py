@@ -15,7 +15,9 @@ from orchestrator.core.volumes.homes import (
 
 
 def take_promoted(snapshot: Snapshot, volume: Volume, now: float) -> None:
-    """Carries out the operator's choice, which supersedes all other known contents. It waits while their node is down."""
+    """Makes the contents that `volume promote` chose the current ones, which supersedes all others. Changes `volume`.
+
+    It does nothing while their node is down."""
     primary = volume.home
     found = candidates(snapshot, volume.spec.name, also=primary.promoted_node_id)
     node_id, chosen = primary.promoted_node_id, on_node(found, primary.promoted_node_id, own=primary.promoted_own)

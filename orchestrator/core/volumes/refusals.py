@@ -1,6 +1,7 @@
-"""Why a node must not leave the swarm: it has the only contents of volumes, or of directories that bind slots.
+"""Says why a node must not leave the swarm: it has the only contents of volumes, or of host directories with data.
 
-Each function returns the refusal, or "" if the node may go."""
+Each function returns the refusal, or "" if the node may go.
+"""
 
 from collections.abc import Collection, Sequence
 
@@ -38,7 +39,7 @@ def why_not_remove(snapshot: Snapshot, node: Node) -> str:
 def why_not_replace(snapshot: Snapshot, node: Node) -> str:
     """Why the node cannot be replaced without losing data, or "".
 
-    The replacement drains a node that is up, so only what no other node could get is in the way."""
+    The replacement drains a node that is up, so only data that a drain can never move prevents it."""
     if node.status.state != NODE_STATE_DOWN:
         return _refusal(snapshot, node, [each for each in only_on(snapshot, node) if each.cause in _NEVER_MOVES])
     refusal = why_not_leave(snapshot, node)

@@ -22,7 +22,7 @@ from orchestrator.core.volumes.usage import services_using, tasks_using
 def check_idle(snapshot: Snapshot, node: types.Node, name: str, other_way: str = "") -> None:
     """Raises InUse if a task on the node uses the volume. Ignores stopping tasks, because the agent waits for them.
 
-    `other_way` ends the advice."""
+    `other_way` is appended to the error message."""
     tasks = [
         task
         for task in tasks_using(snapshot, node.id).get((node.id, name), ())
@@ -39,7 +39,7 @@ def check_idle(snapshot: Snapshot, node: types.Node, name: str, other_way: str =
 
 
 def volume_users(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> VolumeUsers:
-    """Why a node must keep its volumes of these names, if Docker's clients ask it to remove them."""
+    """Says which of a node's volumes Docker's clients must not remove: services use them, or they are the newest."""
     response, services = VolumeUsers(), services_using(snapshot)
     for name in dict.fromkeys(names):
         response.uses.extend(VolumeUsers.Use(volume=name, service=each) for each in sorted(services.get(name, ())))

@@ -26,7 +26,7 @@ from orchestrator.core.volumes.users import Users
 
 
 def remember_data(snapshot: Snapshot, node: Node, now: float) -> list[Change]:
-    """The changes that go with the removal of a node."""
+    """The changes that record which volumes and directories a node had. Commit them with the node's removal."""
     volumes = list(_remember_volumes(snapshot, node, now))
     after = snapshot.with_changes(volumes) if volumes else snapshot
     services = (each for each in snapshot.services if not each.removing)
@@ -59,7 +59,7 @@ def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Ch
 
 
 def _is_missed(snapshot: Snapshot, volume: Volume, node: Node, own: Candidate, found: list[Candidate]) -> bool:
-    """Whether all tasks of the volume, also those of later services, would lack the contents of the removed node."""
+    """Whether the removed node has the contents that all tasks of the volume need, also those of later services."""
     name, users = volume.spec.name, list(users_of(snapshot, volume))
     if has_no_files(snapshot, node, name) or not has_one_place(snapshot, volume):
         return False
@@ -74,7 +74,7 @@ def _is_missed(snapshot: Snapshot, volume: Volume, node: Node, own: Candidate, f
 
 
 def forget_primary(volume: Volume) -> None:
-    """Lets the next task start on any node."""
+    """Clears the volume's primary node, so that the next task may start on any node. Changes `volume`."""
     generation, lost = volume.home.generation, volume.home.removed.contents.version.term
     terms = versions.latest((*volume.home.supersedes, lost))
     volume.ClearField("home")
@@ -83,7 +83,9 @@ def forget_primary(volume: Volume) -> None:
 
 
 def _remember_slots(snapshot: Snapshot, service: Service, node: Node) -> Iterator[Change]:
-    """Stores what the node's tasks have shown. A volume with a primary node has a record of its own."""
+    """Stores in `Service.slot_data` which data the service's slots have on the node that is being removed.
+
+    It skips volumes with a primary node, because `Volume.home` records those."""
     entries, hostname = [], node.description.hostname or node.id
     for each in data_of_service(snapshot, service):
         is_volume = each.kind == SlotData.KIND_VOLUME

@@ -18,9 +18,10 @@ from orchestrator.core.volumes.slot_data import data_of_service
 
 
 def wants_one_node(snapshot: Snapshot, service: Service) -> bool:
-    """Whether the service has several tasks that expect the same files.
+    """Whether the service has several tasks that must run on one node, because they expect the same files.
 
-    Undeclared ones do once a task has written some, unless an upgrade has recorded that they are a database."""
+    If the service does not say whether its replicas share files, this holds once a task has written some. It does not
+    hold if a swarm upgrade has recorded the service as a database."""
     if not has_several_tasks(service):
         return False
     sharing = sharing_of(snapshot, service)
@@ -63,7 +64,7 @@ def why_taken(snapshot: Snapshot, task: Task, node: Node) -> Waiting | None:
 def nodes_with_files(snapshot: Snapshot, service: Service, names: set[str]) -> set[str]:
     """The ids of the nodes where these volumes have files, are in use, or have lost their files.
 
-    If there are none, those of the removed nodes for which slots wait."""
+    If there are none, it returns the ids of the removed nodes for which slots wait."""
     found = {node.id for name in names for node in nodes_with(snapshot, name) if _has_files(node, name)}
     found.update(node.id for node in snapshot.nodes if not names.isdisjoint(node.description.missing_volumes))
     awaited = (each.node_id for each in data_of_service(snapshot, service) if each.name in names and each.node_id)

@@ -1,7 +1,8 @@
-"""Says whether a node has room for the tasks that would move there. Pure.
+"""Says whether a node has the resources, ports and devices for the tasks that would move there. Pure.
 
-A task that moves with its volumes stops before its successor gets a node. So no tally counts it on its target, and several
-moves could choose the same room. `arrivals` lists these tasks. `scheduler.move_room` keeps their room from other tasks.
+A task that moves with its volumes stops before its successor gets a node. So the scheduler does not count it on its
+target, and several moves could choose the same room. `arrivals` lists these tasks. `scheduler.move_room` keeps their
+room from other tasks.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -25,7 +26,7 @@ from orchestrator.core.volumes.users import Owner, User, Users
 
 
 class Need(NamedTuple):
-    """What the next task of a slot needs, together with its sidecars."""
+    """The resources and placement that the next task of a slot needs, together with its sidecars."""
 
     task: Task  # the slot's newest
     demand: Demand
@@ -50,7 +51,7 @@ def needs_of_tasks(snapshot: Snapshot, tasks: Iterable[Task]) -> list[Need]:
 
 
 def needs_of(snapshot: Snapshot, users: Iterable[User]) -> list[Need]:
-    """The needs of the slots that want a task. A stopped service needs no room."""
+    """What the slots among `users` require of a node. It skips the slots without a task, as in a stopped service."""
     newest = []
     for service_id, slot in sorted({user.owner for user in users if user.is_kept}):
         tasks = tasks_of_slot(snapshot, in_place_of(snapshot.services[service_id], slot))
@@ -87,9 +88,10 @@ def _arrived(snapshot: Snapshot) -> Iterator[Arrival]:
 
 
 class Rooms:
-    """The free room of each node, without what the arrivals will take. One decision keeps it, and adds its own moves.
+    """The free resources of each node, less those of the tasks that are moving there with their volumes.
 
-    `only_stopped`: the moves whose tasks still run take no room."""
+    Use one instance for one decision, and add the moves that it plans. `only_stopped`: moves whose tasks still run on
+    the old node reserve nothing."""
 
     def __init__(self, snapshot: Snapshot, users: Users, *, only_stopped: bool = False) -> None:
         self._snapshot, self._users, self._only_stopped = snapshot, users, only_stopped
@@ -97,7 +99,7 @@ class Rooms:
         self._counted: set[tuple[str, Owner]] = set()
 
     def why_full(self, node: Node, needs: Sequence[Need]) -> str:
-        """Why the node lacks room for these tasks together. It completes a sentence that begins with the node."""
+        """Why the node lacks room for these tasks together. Empty if they fit. The text follows the node's name."""
         if not needs:
             return ""
         found = _copied(self._tally(node))
@@ -112,7 +114,7 @@ class Rooms:
         return ""
 
     def promise(self, node: Node, needs: Iterable[Need]) -> None:
-        """Counts tasks that will move to the node."""
+        """Reserves the node's resources for tasks that will move there."""
         for need in needs:
             found = self._tally(node)
             if not self._is_counted(node, need):
@@ -134,7 +136,7 @@ class Rooms:
         return (node.id, need.owner) in self._counted or any(map(holds_place, there))
 
     def _release_low_priority(self, found: NodeTally) -> None:
-        """Counts the devices of tasks with low priority as free, because the scheduler would stop these tasks."""
+        """Frees the devices of low-priority tasks in `found`, because the scheduler would stop these tasks."""
         for task in self._snapshot.tasks.with_claims(found.node.id):
             if has_low_priority(self._snapshot, task.service_name):
                 for each in task.resources:

@@ -30,7 +30,7 @@ def _mounts(snapshot: Snapshot) -> Iterator[tuple[Service, int, str, Mount]]:
 
 
 def _related(snapshot: Snapshot) -> Mapping[str, frozenset[str]]:
-    """The names of the related volumes, by each of these names."""
+    """For the name of each volume, the names of all volumes whose data must match it, including itself."""
     used: defaultdict[object, set[str]] = defaultdict(set)
     for service, slot, name, _ in _mounts(snapshot):
         used[service.spec.labels.get(STACK_LABEL) or (service.id, slot)].add(name)
@@ -54,24 +54,27 @@ def copy_sets(snapshot: Snapshot) -> Mapping[str, str]:
 
 
 def promoted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
-    """The others of its set that a promotion takes along. It leaves the volumes of a quorum's members behind.
+    """The other volumes of the copy set that are promoted with this one, except those of a quorum's members.
 
-    If the volume has a lease, the operator does not confirm that its node is off. Then the others need a lease too."""
+    If this volume has a lease, the operator need not confirm that its node is off. So only volumes with a lease follow
+    it then."""
     node = snapshot.nodes.get(volume.home.node_id)
     others = [each for each in others_in_set(snapshot, volume) if not quorum_using(snapshot, each)]
     return [each for each in others if report_of(node, each).leased or not report_of(node, volume).leased]
 
 
 def failover_time(snapshot: Snapshot, volume: Volume) -> float:
-    """The longest in its set, in seconds. Otherwise a node that returns in between would keep only some volumes."""
+    """The seconds after which the volume fails over: the longest `failover` of the volumes that move with it.
+
+    Otherwise a node that returns in between would keep only some of them."""
     return max(seconds_of(each.spec.copies.failover) for each in (volume, *promoted_with(snapshot, volume)))
 
 
 def ahead_of(snapshot: Snapshot, name: str, rewind: Rewind) -> Mapping[str, float]:
-    """The related volumes that have writes which this one loses by `rewind`, sorted by name. Each has the time up to which it
-    has them, in seconds since the epoch.
+    """The volumes of the same stack or service that keep writes from the period that this one loses by `rewind`.
 
-    The volumes of other replicas and members do not count, because their program synchronizes them itself."""
+    The result is sorted by name. Each value is the time of the last such write, in seconds since the epoch. It leaves
+    out the volumes of other replicas and members, because their program synchronizes them itself."""
     to, mounts = seconds_of(rewind.to), list(_mounts(snapshot))
     own = {(service.id, slot) for service, slot, used, _ in mounts if used == name}
     specs = [snapshot.services[service_id].spec for service_id, _ in own]

@@ -1,8 +1,10 @@
-"""Lists the anonymous volumes of a node that are set aside (`Node.set_aside`), and says which of them are not worth keeping.
+"""Lists the anonymous volumes of a node that are set aside (`Node.set_aside`), and says which of them are not worth
+keeping.
 
-A volume is set aside if its service is removed, if it began with the image's files, or if it does not pass on and its task has
-stopped. Its entry remembers what a rollback must know, because the tasks are forgotten sooner. The node removes the volume
-when its time is over.
+A volume that is set aside is unused, but stays for a while so that a rollback can restore it. That happens if its
+service is removed, if it began with the image's files, or if its task has stopped and no task inherits it. Its entry
+remembers what a rollback must know, because the tasks are forgotten sooner. The node removes the volume when its time
+is over.
 """
 
 from collections import defaultdict
@@ -25,7 +27,9 @@ type _Entries = dict[str, SetAsideVolume]  # by name
 
 
 class SetAside:
-    """Works out the entries for all nodes of one snapshot. Services mount the volumes in `mounted` by their names."""
+    """Computes `Node.set_aside`, the unused anonymous volumes that a node keeps for a rollback, for one snapshot.
+
+    The volumes in `mounted` are never set aside, because services mount them by name."""
 
     def __init__(self, snapshot: Snapshot, now: float, mounted: set[str]) -> None:
         self._snapshot, self._now, self._mounted = snapshot, now, mounted
@@ -34,7 +38,7 @@ class SetAside:
     def entries(
         self, node: Node, volumes: Mapping[str, AnonymousOwner], removed: Collection[str]
     ) -> list[SetAsideVolume]:
-        """The node's entries. It reports `volumes`, and `removed` are the ids of the removed services."""
+        """The new `Node.set_aside`. The node reports `volumes`, and `removed` has the ids of removed services."""
         old = {each.volume.name: each for each in node.set_aside}
         # A task's last status may name a volume before its node reports it.
         names = {name for name, each in old.items() if self._now < seconds_of(each.since) + anonymous.REPORT_DELAY}
@@ -100,7 +104,7 @@ class _ServiceVolumes:
 
     @cached_property
     def _entries(self) -> Mapping[str, _Entries]:
-        """An entry for each volume that a task names, on the node of the last such task."""
+        """By node id, a `SetAsideVolume` for each volume that a task names. It is on the node of the last such task."""
         snapshot, service = self._snapshot, self._service
         last: dict[str, tuple[str, SetAsideVolume]] = {}
         for _, tasks in snapshot.tasks.slots(service.id):
@@ -125,13 +129,15 @@ class _ServiceVolumes:
 
 
 def _rank(task: Task, slot: Sequence[Task]) -> int:
-    """The index at which the task was created. If it has outlasted successors, it ranks above them, because it wrote last."""
+    """Orders the tasks of a slot by their last write. Usually this is the Raft log index of the task's creation.
+
+    If the task kept running after newer ones were stopped, it ranks above them, because it wrote last."""
     outlasted = () if task.passed_over else takewhile(lambda each: each.passed_over, slot[slot.index(task) + 1 :])
     return max((each.meta.created_index + 1 for each in outlasted), default=task.meta.created_index)
 
 
 def _left_by(task: Task) -> Iterator[AnonymousVolume]:
-    """The volumes with data that the task's status names. A node can claim only those of the task's slot."""
+    """The task's anonymous volumes with data, and those that its node has set aside. Only those of its own slot."""
     yield from anonymous.written_by(task)
     for each in task.status.anonymous_volumes:
         if owner_of_anonymous(each.set_aside_name) == AnonymousOwner(task.service_id, task.slot, has_image_files=True):
@@ -139,7 +145,7 @@ def _left_by(task: Task) -> Iterator[AnonymousVolume]:
 
 
 class _Candidate(NamedTuple):
-    """Sorts from the oldest to the newest."""
+    """A volume that is set aside, and may be removed early. Sorts from the oldest to the newest."""
 
     task_index: int
     name: str
@@ -148,10 +154,10 @@ class _Candidate(NamedTuple):
 
 
 def surplus(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVolume]]) -> set[tuple[str, str]]:
-    """The nodes' ids and the names of the volumes that are neither the largest nor the newest of their slot and path.
+    """The node id and name of each set-aside volume to remove now. Each slot and path keeps its largest and newest.
 
-    `lists` has the entries of each node. Only a node that has run the slot can displace another's volume. A volume stays
-    while its size is not known, while the tasks of a removed service stop, and while it moves."""
+    `lists` has the entries of each node. Only a node that has run the slot can displace another's volume. A volume
+    stays while its size is not known, while the tasks of a removed service stop, and while it moves."""
     series: defaultdict[str, list[_Candidate]] = defaultdict(list)
     for node_id, entries in lists.items():
         sizes = {each.name: each.size_bytes for each in snapshot.nodes[node_id].description.used_volumes}
@@ -171,13 +177,15 @@ def surplus(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVolume]]) -
 
 
 def _series(node_id: str, name: str, owner: AnonymousOwner) -> str:
-    """What the volumes of one slot and path have in common. Each node is a slot of a global service."""
+    """A key that the anonymous volumes of one slot and path share. For a global service, the node replaces the slot."""
     stem = (name.rpartition(".")[0] if is_superseded_volume(name) else name).rpartition("-")[0]
     return f"{stem} {owner.has_image_files} {owner.slot or node_id}"
 
 
 def predecessor_of(snapshot: Snapshot, name: str, since: int) -> str:
-    """The id of the last service of this name that was removed after this index, and has left volumes. Or empty."""
+    """The id of the last service of this name that left anonymous volumes when it was removed.
+
+    Empty if there is none, or if it was removed before the Raft log index `since`."""
     entries = (each for node in snapshot.nodes.with_anonymous() for each in node.set_aside if each.service_name == name)
     last = max(entries, key=lambda each: each.removed_index, default=SetAsideVolume())
     owner = owner_of_anonymous(last.volume.name)

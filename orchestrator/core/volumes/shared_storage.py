@@ -45,7 +45,9 @@ def shared_volumes(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Mount]:
 
 
 def _is_private(mount: Mount) -> bool:
-    """Whether each node or task gets storage of its own. Options that name the slot count more than the volume's name."""
+    """Whether each node or task gets storage of its own from the mount.
+
+    Options that name the slot take precedence over placeholders in the volume's name."""
 
     def differs(text: str) -> bool:
         return "{{" in text and (".Node." in text or is_for_task(text))
@@ -66,7 +68,7 @@ def has_choice_of_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> 
 
 
 def may_still_write(snapshot: Snapshot, task: Task) -> bool:
-    """Whether the task may write to shared storage on a silent node, where no lease stops it.
+    """Whether the task may still write to shared storage, because its node does not answer and no lease stops it.
 
     False if a successor has run with that storage already, because waiting would then protect nothing."""
     node = snapshot.nodes.get(task.node_id)
@@ -96,13 +98,15 @@ def _may_meet(snapshot: Snapshot, old: Task, new: Task) -> bool:
 
 
 def _common_storage(snapshot: Snapshot, old: Task, new: Task, spec: TaskSpec) -> set[str]:
-    """What `old` writes to, and `new` mounts. `spec` is that of the new task's whole pod."""
+    """The shared storage that `old` writes to, and `new` mounts. `spec` is that of the new task's whole pod."""
     used = {in_slot(mount.source, new.service_name, new.slot) for mount in spec.container.mounts}
     return used & shared_storage_of(snapshot, old)
 
 
 def why_not_alone(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Waiting | None:
-    """The status of a sole writer that must wait for an old task on a lost node. `spec` is that of its whole pod."""
+    """The status of a task that must be the only writer of shared storage, and waits for an old task on a lost node.
+
+    None if it need not wait. `spec` is that of the task's whole pod."""
     if not task.is_sole_writer:
         return None
     for old in _earlier_writers(snapshot, task):

@@ -42,7 +42,7 @@ def data_of(snapshot: Snapshot, task: Task) -> list[SlotData]:
 
 
 def data_of_service(snapshot: Snapshot, service: Service) -> Iterator[SlotData]:
-    """The data of all numbered slots, including the slots that the service may get back."""
+    """Where each numbered slot has its volumes and directories, including the slots that scaling down has removed."""
     for slot in slot_numbers(snapshot, service):
         yield from data_of(snapshot, in_place_of(service, slot))
 
@@ -54,12 +54,12 @@ def slot_numbers(snapshot: Snapshot, service: Service) -> list[int]:
 
 
 def in_place_of(service: Service, slot: int) -> Task:
-    """A stand-in for the next task of a numbered slot."""
+    """A `Task` with only a service and a slot number, for the functions that take a task to identify a slot."""
     return Task(service_id=service.id, service_name=service.spec.name, slot=slot)
 
 
 def with_data(snapshot: Snapshot, service: Service, entries: Iterable[SlotData]) -> Service:
-    """A copy of the service that stores these entries. They overrule the tasks that their slots have had so far."""
+    """A copy of the service with these entries in `slot_data`. They override what the slots' earlier tasks show."""
     stored = {(each.slot, each.kind, each.name): each for each in service.slot_data}
     for each in entries:
         entry = stored[each.slot, each.kind, each.name] = deepcopy(each)
@@ -74,7 +74,7 @@ def with_data(snapshot: Snapshot, service: Service, entries: Iterable[SlotData])
 
 
 def released(entry: SlotData, node_id: str = "") -> SlotData:
-    """The entry of a slot that gives up this data. It starts empty on that node, or by default on any."""
+    """The `SlotData` that releases a slot from this data. It then starts empty on `node_id`, by default anywhere."""
     return SlotData(slot=entry.slot, kind=entry.kind, name=entry.name, node_id=node_id)
 
 
@@ -98,7 +98,7 @@ def _shown_by(snapshot: Snapshot, task: Task) -> Iterator[SlotData]:
 
 
 def _rejoined(snapshot: Snapshot, entry: SlotData) -> SlotData:
-    """A copy of the entry. It has the new node of its host, if that was removed and has joined again."""
+    """A copy of the entry. If its node was removed and that host has joined again, the copy has the new node's id."""
     current = deepcopy(entry)
     if entry.hostname:
         current.node_id = next((each.id for each in snapshot.nodes if _is_host_of(each, entry)), entry.node_id)

@@ -1,8 +1,9 @@
 """Finds the node where a task's data is.
 
-A slot that has run with a named volume is bound to that node, because the volume exists only there. Caches are fresh volumes:
-their label `swarm.fresh=true` says that an empty one elsewhere will do. Volumes with options, such as NFS, bind nothing.
-`directories` says which directories of the host bind. Otherwise a task only prefers the node where its slot ran last.
+A slot that has run with a named volume is bound to that node, because the volume exists only there. A cache does not
+bind its slot: the label `swarm.fresh=true` says that an empty volume elsewhere will do. Volumes with options, such as
+NFS, bind nothing. `directories` says which directories of the host bind. Otherwise a task only prefers the node where
+its slot ran last.
 
 Nodes report their volumes. So a new slot finds a volume that a removed service left, or that a user restored.
 They also report volumes whose files are gone, as after a change of the disk. Tasks that use those wait.
@@ -41,7 +42,7 @@ from orchestrator.core.volumes.writers import volume_names
 
 
 class Primary(NamedTuple):
-    """Where a slot ran last."""
+    """The node with a slot's data, or else the node where the slot ran last."""
 
     node_id: str
     volume: str = ""  # the volume that binds the slot to the node
@@ -49,16 +50,16 @@ class Primary(NamedTuple):
 
     @property
     def data(self) -> SlotData | None:
-        """What binds the slot. None if it only prefers the node."""
+        """The volume or host directory that keeps the slot on the node. None if the slot only prefers the node."""
         kind = SlotData.KIND_VOLUME if self.volume else SlotData.KIND_DIRECTORY
         name = self.volume or self.directory
         return SlotData(kind=kind, name=name, node_id=self.node_id) if name else None
 
 
 def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True) -> Iterator[str]:
-    """The names of the volumes that are directories of their node, as the spec writes them.
+    """The names of the task's volumes that exist only on one node, with their placeholders unexpanded.
 
-    `with_fresh`: also caches, for which no task waits."""
+    `with_fresh` includes caches, for which no task waits."""
     for mount in volume_mounts(task):
         declared = declaration_of(snapshot, mount)
         if is_directory(mount.volume.spec, declared.spec) if with_fresh else mount_binds(snapshot, mount, declared):
@@ -66,7 +67,9 @@ def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True
 
 
 def volumes_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> list[SlotData]:
-    """Where the task's slot has the volumes of `spec`, the last used first. Some may be released, or on removed nodes."""
+    """Where the task's slot has the volumes of `spec`, the last used first.
+
+    An entry may name a removed node, or no node if a user has released the slot from that volume."""
     names = {in_slot(each, task.service_name, task.slot) for each in local_volumes(snapshot, spec, with_fresh=False)}
     found = reversed(data_of(snapshot, task)) if names else ()
     return [each for each in found if each.kind == SlotData.KIND_VOLUME and each.name in names]
@@ -94,7 +97,9 @@ def primary_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Primary | None
 
 
 def _cloned(snapshot: Snapshot, task: Task, spec: TaskSpec, sources: Sequence[str]) -> Primary | None:
-    """A node on which a clone got one of these volumes. Its further replicas and its checks would find no data elsewhere."""
+    """The node to which the data of one of these volumes was cloned, if the task belongs to a cloned stack.
+
+    The clone's further replicas and its checks would find no data elsewhere."""
     stack = clone_owning(snapshot, task.service_name) if sources else None
     if stack is None or (spec.placement.max_replicas_per_node and task.slot > spec.placement.max_replicas_per_node):
         return None
@@ -108,8 +113,9 @@ def _cloned(snapshot: Snapshot, task: Task, spec: TaskSpec, sources: Sequence[st
 def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) -> Primary | None:
     """A node that has the volume although no service uses it there. Slot 1 gets the best one.
 
-    Nodes whose reports do not count come last, so they only get slots that would start empty. Before them come outdated
-    volumes, empty ones, and those that no task has used. Of unrelated volumes, the one that was used last comes first."""
+    Nodes whose reports the managers do not trust come last, so they only get slots that would start empty. Before them
+    come outdated volumes, empty ones, and those that no task has used. Of unrelated volumes, the one that was used last
+    comes first."""
     service = snapshot.services.get(task.service_id)
     name = expanded(source, values_of(task, service.spec if service else ServiceSpec(), NodeDescription()))
     place, holders = 0 if is_for_slot(source) else task.slot - 1, snapshot.nodes.with_volume(name)
@@ -154,7 +160,9 @@ def is_taken(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
 
 
 def has_data_on(snapshot: Snapshot, task: Task, spec: TaskSpec, primary: Primary) -> bool:
-    """Whether the slot would miss something on another node. A node that is down may have files that it never reported."""
+    """Whether the slot has files on that node which it would lack elsewhere.
+
+    A node that is down may have files that it never reported."""
     node = snapshot.nodes[primary.node_id]
     if primary.data is None:
         return False
@@ -203,18 +211,18 @@ def has_single_slot(service: Service, name: str) -> bool:
 
 
 def primaries_of(snapshot: Snapshot, service: Service, name: str) -> set[str]:
-    """The nodes where the tasks of a service last used the volume."""
+    """The ids of the nodes where the service's tasks last used the volume. Only its primary node, if it has one."""
     volume = snapshot.table(kinds.VOLUME).by_name(name)
     if volume is not None and volume.home.node_id:
         return {volume.home.node_id}
     found = set()
     for _, tasks in snapshot.tasks.slots(service.id):
-        primary = primary_of(snapshot, tasks[-1], service.spec.task)
+        slot_node = primary_of(snapshot, tasks[-1], service.spec.task)
         names = [
             in_slot(each, service.spec.name, tasks[-1].slot) for each in local_volumes(snapshot, service.spec.task)
         ]
-        if primary is not None and primary.volume and name in names:
+        if slot_node is not None and slot_node.volume and name in names:
             holders = {node.id for node in nodes_with(snapshot, name)}
             # The slot may have continued with its other volumes, or wait for that.
-            found |= holders if len(holders) == 1 and primary.volume != name else {primary.node_id}
+            found |= holders if len(holders) == 1 and slot_node.volume != name else {slot_node.node_id}
     return found

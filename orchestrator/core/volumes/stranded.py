@@ -1,4 +1,7 @@
-"""Finds the slots that cannot run where their data is. Only these may give it up with `volume promote --empty`."""
+"""Finds the *stranded* slots: those that cannot run on the node with their data.
+
+Only these may give their data up with `volume promote --empty`.
+"""
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
@@ -46,12 +49,12 @@ def places_of(snapshot: Snapshot, name: str) -> list[DataPlace]:
 
 
 def places_of_service(snapshot: Snapshot, service: Service, names: Collection[str]) -> Iterator[DataPlace]:
-    """The `places_of` these volumes that belong to the service."""
+    """The slots of the service that have one of these volumes on some node, or wait for it there."""
     return _places(snapshot, service, set(names).__contains__)
 
 
 def stranded_on(snapshot: Snapshot, names: Collection[str]) -> dict[str, set[str]]:
-    """The ids of the nodes on which stranded slots have each volume. Each waiting task asks, so the answer is kept."""
+    """For each volume, the ids of the nodes where a slot has it but cannot run. Cached, as each waiting task asks."""
     known = _STRANDED_ON.setdefault(snapshot, {})
     for name, places in _places_by_volume(snapshot, [each for each in names if each not in known]).items():
         known[name] = {each.data.node_id for each in places if is_stranded(snapshot, each)}
@@ -69,7 +72,7 @@ def _places_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, l
 
 
 def stranded_volumes(snapshot: Snapshot) -> set[str]:
-    """The names of the volumes that a stranded slot has."""
+    """The names of the volumes whose slots cannot run on the node that has them."""
     places = (each for service in snapshot.services for each in _places(snapshot, service, lambda _: True))
     return {each.data.name for each in places if is_stranded(snapshot, each)}
 
@@ -99,20 +102,20 @@ def _where(snapshot: Snapshot, task: Task, spec: TaskSpec, names: Sequence[str])
     homes = {each.spec.name: each.home.node_id for each in volumes}
     known = {each.name: each for each in volumes_of(snapshot, task, spec)}
     is_new = any(not homes.get(name) and name not in known for name in names)
-    primary = primary_of(snapshot, task, spec) if is_new else None
+    slot_node = primary_of(snapshot, task, spec) if is_new else None
     for name in names:
         if home := homes.get(name):
             yield SlotData(slot=task.slot, name=name, node_id=home)
         elif name in known:
             if known[name].node_id:
                 yield known[name]
-        elif primary and primary.volume:  # a new slot that finds the volume there
-            holders = (node.id for node in snapshot.nodes.with_volume(name) if node.id == primary.node_id)
+        elif slot_node and slot_node.volume:  # a new slot that finds the volume there
+            holders = (node.id for node in snapshot.nodes.with_volume(name) if node.id == slot_node.node_id)
             yield from (SlotData(slot=task.slot, name=name, node_id=each) for each in holders)
 
 
 def has_one_place(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether all tasks of the volume share its contents. Otherwise each node has a volume of its own under that name."""
+    """Whether all tasks of the volume use the same files. Otherwise each node has its own volume under that name."""
     if volume.spec.copies.count or volume.spec.backups.target:
         return True
     users = [each.spec for each in users_of(snapshot, volume)]
@@ -128,13 +131,13 @@ def has_one_place(snapshot: Snapshot, volume: Volume) -> bool:
 
 
 def stranded(snapshot: Snapshot, places: Sequence[DataPlace]) -> list[DataPlace]:
-    """The places whose nodes are lost. If there are none, the places whose slots cannot run there for another reason."""
+    """The `places` on nodes that are down or removed. If there are none, those whose slots cannot run there anyway."""
     lost = [each for each in places if _is_lost(snapshot, each)]
     return lost or [each for each in places if is_stranded(snapshot, each)]
 
 
 def is_stranded(snapshot: Snapshot, place: DataPlace) -> bool:
-    """Whether the slot waits for the node, or its next task would."""
+    """Whether the slot cannot run on the node with its data, so that its task waits, or its next task would."""
     if _is_lost(snapshot, place):
         return True
     service = main_of(snapshot, place.service.id) or place.service

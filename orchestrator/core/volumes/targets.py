@@ -16,7 +16,7 @@ from orchestrator.core.volumes.users import Users
 
 
 class Targets:
-    """The nodes that may get a group."""
+    """Decides to which nodes a group of volumes may move."""
 
     def __init__(self, snapshot: Snapshot, users: Users, group: Group, rooms: Rooms) -> None:
         self._snapshot, self._users, self._group, self._rooms = snapshot, users, group, rooms
@@ -38,7 +38,7 @@ class Targets:
         return needs_of(self._snapshot, self._group.users)
 
     def taken_name(self, node: Node) -> str:
-        """The name of a volume of the group under which the node has other files, or gets them. Empty if there is none."""
+        """A volume's name in the group under which the node has other files, or is about to get some. Or empty."""
         snapshot, source = self._snapshot, self._group.node
         for each in self._group.members:
             others = (other.home for other in snapshot.volumes.namesakes(each.name) if other.home.node_id != source.id)
@@ -50,7 +50,7 @@ class Targets:
 
     @cached_property
     def volumes(self) -> list[Volume]:
-        """The objects that the group's volumes have so far."""
+        """The stored `Volume` objects of the group. A volume that has never moved may have none."""
         found = (self._snapshot.volumes.on_node(name, self._group.node.id) for name in self._group.names)
         return [volume for volume in found if volume is not None]
 

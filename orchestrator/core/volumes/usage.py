@@ -70,7 +70,9 @@ def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
 
 
 def _anonymous_volumes_of(snapshot: Snapshot, service: types.Service) -> set[str]:
-    """Its tasks name the volumes that do not fit into a node's report."""
+    """The names of the service's anonymous volumes with data, except those that are set aside.
+
+    It also reads the tasks, because a node's report may be truncated."""
     names = {each.name for task in snapshot.tasks.of_service(service.id) for each in written_by(task)}
     nodes = snapshot.nodes.with_anonymous(service.id)
     names.update(
@@ -80,7 +82,7 @@ def _anonymous_volumes_of(snapshot: Snapshot, service: types.Service) -> set[str
 
 
 def holders_of(snapshot: Snapshot, volume: str) -> list[types.Node]:
-    """The nodes whose contents count: the primary node, those with tasks, or else the one that used it last."""
+    """The nodes with the volume's current files: its primary node, else those with tasks, else its last user."""
     declared = snapshot.table(kinds.VOLUME).by_name(volume) or types.Volume()
     if primary := snapshot.nodes.get(declared.home.node_id):
         return [primary]

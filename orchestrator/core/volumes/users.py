@@ -24,7 +24,7 @@ type Owner = tuple[str, int]  # the id of a service and a slot; a sidecar has th
 
 @dataclass(frozen=True)
 class User:
-    """A slot that uses a volume."""
+    """A slot that uses a volume, and the node where it has that volume."""
 
     service: Service
     slot: int
@@ -50,7 +50,7 @@ class Mounted:
 
 @dataclass
 class _Data:
-    """Where the slot of a task has its volumes. A task may have many, and all of them share this."""
+    """Caches where the slot of a task has its volumes, because a task may have many."""
 
     snapshot: Snapshot
     task: Task
@@ -63,11 +63,12 @@ class _Data:
 
     @cached_property
     def primary(self) -> Primary | None:
+        """The node with the slot's data, or else the node where the slot ran last."""
         return primary_of(self.snapshot, self.task, self.spec)
 
 
 class Users:
-    """Answers for one snapshot. It reads the specs once, and the tasks only of the volumes in question."""
+    """Finds the slots that use each volume, in one snapshot. It reads all specs once, and tasks only when needed."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
@@ -157,9 +158,10 @@ class Users:
             yield User(service, 1, self._owner(service, 1), "", is_live=False, is_kept=False)
 
     def _moved_away(self, task: Task, service: Service, name: str, primary: Primary) -> str:
-        """The id of the node to which a drain has taken the volume of a slot with a directory, while no service had it.
+        """The id of the node to which a drain moved the volume, away from the slot's host directory.
 
-        Empty unless that is certain: the directory's node lacks the volume, and only one node has it without a directory."""
+        That can happen while no service uses the volume. Empty unless it is certain: the directory's node lacks the
+        volume, and only one node has it without a directory."""
         holders = {node.id for node in nodes_with(self._snapshot, name) if not has_no_files(self._snapshot, node, name)}
         bound = {each.data.node_id for each in directories_of_service(self._snapshot, service)}
         free = [node_id for node_id in holders - bound if not is_taken(self._snapshot, task, name, node_id)]
@@ -174,10 +176,10 @@ class Users:
         data = self._data.setdefault((task.id, service.id), _Data(self._snapshot, task, service.spec.task))
         if name in data.nodes:
             return data.nodes[name]
-        primary = data.primary
-        if primary is None or not primary.volume:
-            stray = self._moved_away(task, service, name, primary) if primary and primary.directory else ""
+        slot_node = data.primary
+        if slot_node is None or not slot_node.volume:
+            stray = self._moved_away(task, service, name, slot_node) if slot_node and slot_node.directory else ""
             return stray or (task.node_id if is_live(task) and not task.status.cause else "")
-        if primary.volume != name and len(holders := nodes_with(self._snapshot, name)) == 1:
+        if slot_node.volume != name and len(holders := nodes_with(self._snapshot, name)) == 1:
             return holders[0].id  # a new slot finds each of its volumes where it was left
-        return primary.node_id
+        return slot_node.node_id

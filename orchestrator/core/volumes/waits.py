@@ -1,7 +1,7 @@
 """Writes and reads the status of a task that waits for its data.
 
-The status has only facts: a sentence, and in its `Remedy` the kind of problem and the data concerned. Advice depends on much
-that changes while the task waits, so `features.findings.storage.waits` words it when somebody asks.
+The status has only facts: a sentence, and in its `Remedy` the kind of problem and the data concerned. Advice depends on
+much that changes while the task waits, so `features.findings.storage.waits` writes it when a user asks.
 """
 
 from collections.abc import Sequence
@@ -63,7 +63,7 @@ def awaits_data(
     *,
     other_node_id: str = "",
 ) -> Waiting:
-    """The status of a task that no node can give its data."""
+    """Builds the status of a task that waits, because no node can run it with its data."""
     subject = SlotData(kind=data.kind, name=data.name, node_id=data.node_id, hostname=data.hostname)
     remedy = Remedy(kind=kind, data=subject, other_node_id=other_node_id, problem=problem, cause=cause)
     return Waiting(f"no suitable node: {problem}; {_WHERE_TO_ASK}", TASK_CAUSE_AWAITS_DATA, remedy)
@@ -78,12 +78,12 @@ def remedy_of(task: Task) -> Remedy | None:
 
 
 def needs_user(task: Task) -> bool:
-    """Whether the task waits for a choice of contents, or for a removed node."""
+    """Whether a user must choose among conflicting contents for the task, or decide about a removed node's data."""
     return (remedy := remedy_of(task)) is not None and remedy.cause != Remedy.CAUSE_UNSPECIFIED
 
 
 def waits_at(snapshot: Snapshot, spec: TaskSpec, location: Location, why: str) -> Waiting:
-    """The status of a task whose data is on a node that cannot run it. `why` completes a sentence that begins with the node."""
+    """Builds the status of a task whose data is on a node that cannot run it. `why` follows the node's name in it."""
     match location.data:
         case Volume() as volume:
             return _waits_for_primary(snapshot, volume, why)
@@ -99,7 +99,9 @@ def waits_at(snapshot: Snapshot, spec: TaskSpec, location: Location, why: str) -
 
 
 def waits_for(snapshot: Snapshot, data: SlotData, why: str) -> Waiting:
-    """Like `waits_at`, for a directory or for a volume without a primary node."""
+    """Builds the status of a task that waits for a host directory, or for a volume without a primary node.
+
+    `why` says why the data's node cannot run the task, and follows the node's name in the sentence."""
     node = snapshot.nodes.get(data.node_id)
     kind = "directory" if data.kind == SlotData.KIND_DIRECTORY else "volume"
     problem = f"its {kind} {data.name} is on {data.hostname if node is None else node_name(node)}, which {why}"
@@ -178,7 +180,9 @@ def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | No
 
 
 def undecided(snapshot: Snapshot, volume: Volume) -> str:
-    """Completes a sentence that begins with a volume that has contents but no primary node. Empty if it has no contents."""
+    """Lists the contents of a volume without a primary node, none of which is certainly the newest.
+
+    The text follows the volume's name in a sentence. Empty if the volume has no contents."""
     found = [str(each) for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
     return (
         f"has no contents that are certainly the newest; there is {' and '.join(found[:MAX_CONTENTS])}" if found else ""
@@ -209,8 +213,9 @@ def _waits_for_move(snapshot: Snapshot, volume: Volume) -> Waiting:
 
 
 def _why_apart(snapshot: Snapshot, volumes: Sequence[Volume], where: Sequence[str]) -> Waiting:
-    """The status of a task whose volumes have different primaries. Lost and conflicting ones cannot move, so they come
-    first."""
+    """The status of a task whose volumes have different primary nodes.
+
+    It names a lost or conflicting volume first, because that cannot move."""
     if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
         reason = f"its volume {lost.spec.name} {where_lost(snapshot, lost)}"
         return awaits_data(Remedy.KIND_NODE_UNUSABLE, _on_primary(lost), reason)

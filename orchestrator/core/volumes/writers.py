@@ -34,7 +34,7 @@ def _data_of(spec: TaskSpec, task: Task, *, is_database: bool) -> set[str]:
 
 
 class OldWriters:
-    """The tasks of one snapshot that should stop and may still run. Those of lost nodes do not count."""
+    """Finds the tasks of one snapshot that should stop but may still write. It ignores nodes that are not ready."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot

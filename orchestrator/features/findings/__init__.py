@@ -61,7 +61,7 @@ __all__ = ["Observed", "all_findings"]
 
 
 def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Finding]:
-    """The most urgent first. `now` is the wall-clock time."""
+    """Runs all checks, and returns their findings, the most urgent first. `now` is the wall-clock time."""
     faults = observed.own_faults
     found: list[Finding] = []
     for subject, check in _checks(snapshot, observed, now).items():
@@ -78,7 +78,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
 
 
 def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Callable[[], Iterable[Finding]]]:
-    """All checks by their subjects, which users see if one raises."""
+    """All checks, by a description of their subject. Users see that description if the check raises."""
     return {
         "unfit nodes": lambda: fitness_findings(snapshot),
         "managers": lambda: manager_findings(snapshot, observed, now),

@@ -1,7 +1,8 @@
-"""Says since when each finding holds.
+"""Records when each finding first appeared.
 
-Some findings know that from the state. All others get the time at which this manager first saw them. Every manager keeps these
-dates, and a file keeps them across its restarts. So a new leader reports nearly the same times as the old one.
+Some findings get that time from the swarm's state. All others get the time at which this manager first saw them. Every
+manager keeps these dates, and saves them in a file across restarts. So a new leader reports nearly the same times as
+the old one.
 """
 
 import json
@@ -29,7 +30,9 @@ class Dates:
         self._written = dict(self._dates)
 
     def stamp(self, findings: Iterable[Finding], now: float) -> None:
-        """Sets `since` of those that lack it. A crash loop keeps its date when its first tasks leave the history."""
+        """Sets `since` in the findings that lack it.
+
+        A crash loop keeps its first date, even when its first tasks are removed from the task history."""
         for each in findings:
             key, own = key_of(each), seconds_of(each.since)
             self._dates[key] = min(self._dates.get(key, now), own or now)
@@ -41,7 +44,7 @@ class Dates:
         return dict(self._dates)
 
     def keep_only(self, findings: Iterable[Finding]) -> None:
-        """A problem that returns then gets a new date."""
+        """Forgets the dates of all other findings, so that a problem that returns gets a new date."""
         self._dates = {key: self._dates[key] for key in map(key_of, findings) if key in self._dates}
 
     def save(self) -> None:

@@ -1,4 +1,4 @@
-"""The fields of a finding, and what the managers know besides the replicated state."""
+"""Defines the fields and kinds of findings, and `Observed`: what a manager knows besides the replicated state."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -55,7 +55,7 @@ type Answers = Mapping[str, Running | None]  # what agents run, by node id; None
 
 
 class Requests(NamedTuple):
-    """The latest requests of a service."""
+    """Counts the recent HTTP requests of a service, and how many of them failed."""
 
     responses: int
     errors: int  # of these responses
@@ -73,7 +73,9 @@ class Requests(NamedTuple):
 
 
 class Failing(NamedTuple):
-    """A service that fails many requests. It is reported if one of the two flags is set. Times are wall-clock times."""
+    """A service that fails many requests. Times are wall-clock times.
+
+    The service is reported only if most requests fail (`is_mostly`), or if the failures persist (`is_lasting`)."""
 
     since: float
     seen_at: float
@@ -89,7 +91,9 @@ class FailedScrape(NamedTuple):
 
 
 class Unscraped(NamedTuple):
-    """A labelled service that Prometheus does not read through the agents. Times are wall-clock times."""
+    """A service with the label `prometheus.port` that Prometheus does not scrape through the agents.
+
+    Times are wall-clock times."""
 
     since: float
     seen_at: float
@@ -98,7 +102,7 @@ class Unscraped(NamedTuple):
 
 
 class Trouble(Enum):
-    """Why an expression has no effect."""
+    """Why the PromQL expression of an alert or of autoscaling has no effect."""
 
     REFUSED = auto()
     TOO_COSTLY = auto()
@@ -109,7 +113,7 @@ class Trouble(Enum):
 
 @dataclass(frozen=True)
 class Reading:
-    """What Prometheus last said about one expression of a service. Times are wall-clock times."""
+    """Prometheus's last result for one PromQL expression of a service. Times are wall-clock times."""
 
     firing_since: float | None = None
     trouble: Trouble | None = None
@@ -123,13 +127,13 @@ class Compared(NamedTuple):
 
     difference: Difference | None = None  # None if it is not known
     misses: int = 0  # failed attempts in a row, while the follower was reachable
-    why: str = ""  # the last of them failed
+    why: str = ""  # why the last attempt failed
     is_other_version: bool = False  # the cause of all these misses
 
 
 @dataclass(frozen=True)
 class Observed:
-    """What a manager knows besides the store."""
+    """What a manager observes itself, besides the replicated state. The checks read both."""
 
     consensus: ConsensusStatus
     has_expired: bool = field(default=False, kw_only=True)  # this manager's own certificate
@@ -159,7 +163,7 @@ _OUTAGE = frozenset(
 
 
 def key_of(found: Finding | Notice) -> Key:
-    """What identifies a problem."""
+    """The key that identifies a problem over time. All kinds of outage of one service share one key."""
     return found.type, found.name, "" if found.type == "service" and found.kind in _OUTAGE else found.kind
 
 

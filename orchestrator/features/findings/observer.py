@@ -1,4 +1,5 @@
-"""Collects what the findings need on a manager."""
+"""Collects what a manager observes besides the store, such as traffic and unreachable nodes, and computes the
+findings."""
 
 import asyncio
 import itertools
@@ -51,8 +52,9 @@ MAX_EXAMINED = 10  # silent nodes in one round
 class Observer:
     """Computes the findings of this manager.
 
-    `undelivered` says why notifications do not arrive. The notifier sets it. `stale_records` says the same for
-    the DNS records of proxies, and `unscraped` for the metrics of services. `readings` has the state of their alerts."""
+    Other components set these attributes. `undelivered` says why notifications do not arrive. `stale_records` says why
+    the proxies' DNS records are outdated. `unscraped` has the services whose metrics Prometheus cannot read, and
+    `readings` the state of their alerts."""
 
     def __init__(
         self,
@@ -106,7 +108,10 @@ class Observer:
         )
 
     async def watch_traffic(self, read: Callable[[Snapshot, float], Awaitable[Traffic]]) -> None:
-        """Runs on every manager, so that a new leader has the same findings as the old one. `read` takes seconds."""
+        """Polls the proxies' request counts, and records which services fail.
+
+        Every manager runs this, so that a new leader has the same findings as the old one. The second argument of
+        `read` is the length of the time window in seconds."""
         for number in itertools.count():
             leadership = self._consensus.leadership()
             if leadership.is_leader or not leadership.leader_id or self._failing or number % FOLLOWER_ROUNDS == 0:
@@ -120,9 +125,9 @@ class Observer:
             await sleep_about(TRAFFIC_INTERVAL)
 
     async def watch_start(self, knows_nodes: Callable[[], bool]) -> None:
-        """Notes when the store has caught up with what happened while no manager ran.
+        """Sets `Observed.has_just_started` until the nodes have reported what happened while no manager ran.
 
-        A change of the leader among running managers leaves no such gap, so this happens once in a process."""
+        A change of the leader among running managers leaves no gap, so this runs only once in a process."""
         self._has_just_started = True
         while not knows_nodes():  # no event announces it
             await sleep_about(START_INTERVAL)
@@ -131,7 +136,7 @@ class Observer:
         self._has_just_started = False
 
     async def watch_findings(self) -> None:
-        """Keeps the dates of the findings current, also if no user asks."""
+        """Computes the findings periodically, so that their dates are right even if no user asks for the status."""
         _, watch = self._store.watch()
         with watch:
             await asyncio.sleep(DATES_INTERVAL)
@@ -162,7 +167,7 @@ class Observer:
             await sleep_about(MANAGERS_INTERVAL)
 
     async def watch_silent_nodes(self, examine: Examine) -> None:
-        """Finds out why nodes are silent. If there are many, they take turns."""
+        """Probes unresponsive nodes to find the cause. Each round probes up to MAX_EXAMINED nodes, in rotation."""
         while True:
             await sleep_about(SILENCE_INTERVAL)
             addresses = self._silent_nodes()
@@ -189,7 +194,7 @@ class Observer:
         return {node.id: address for node in silent if (address := address_to_examine(node))}
 
     async def findings(self) -> list[Finding]:
-        """The most urgent first."""
+        """Computes the current findings with their dates, the most urgent first."""
         now = self._clock.wall()
         found = await in_thread(self._store.snapshot(), partial(all_findings, observed=self.observed(), now=now))
         self.dates.stamp(found, now)

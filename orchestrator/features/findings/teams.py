@@ -36,7 +36,7 @@ def member_of(team: str) -> Peer:
 
 
 def with_teams(snapshot: Snapshot, findings: list[Finding]) -> list[Finding]:
-    """Sets `Finding.team`."""
+    """Sets `team` in each finding to the team that sees its object, if any. Returns the same findings."""
     sights = {name: Sight(snapshot, member_of(name)) for name in sorted(team.spec.name for team in snapshot.teams)}
     for each in findings:
         each.team = next((name for name, sight in sights.items() if sight.sees(each.type, each.name)), "")
@@ -46,9 +46,8 @@ def with_teams(snapshot: Snapshot, findings: list[Finding]) -> list[Finding]:
 def seen_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Peer, now: float) -> list[Finding]:
     """The findings that the caller may see.
 
-    A member gets those of the own teams, and those of the nodes that hold their tasks.
-
-    A member also learns what the managers do not know, because that may hide problems of the team."""
+    A team member sees the findings of the member's teams, and some findings of the nodes that run their tasks. A member
+    also sees if the list may be incomplete, because that may hide problems of the team."""
     if not is_team_member(caller):
         return list(findings)
     sight = Sight(snapshot, caller)

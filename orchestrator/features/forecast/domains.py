@@ -1,4 +1,4 @@
-"""What becomes of each domain. It needs a proxy that visitors find, and the services of its routes."""
+"""Forecasts the effect on each domain. A domain needs a reachable proxy, and the services of its routes."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""What becomes of images: those that only lost nodes keep, and those that a node could not fetch before its failover."""
+"""Forecasts the effect on images: those that only lost nodes keep, and those that a failover node could not fetch."""
 
 from collections.abc import Iterator, Sequence
 
@@ -13,14 +13,14 @@ from orchestrator.features.forecast.playing import Play
 
 
 def image_effects(play: Play) -> Iterator[Effect]:
-    """The images with a name that only lost nodes keep."""
+    """Yields an effect for each named image that only the lost nodes keep."""
     for name in sorted({name for name, _ in kept_only_on(play.before, set(filter(play.is_lost, play.node_ids)))}):
         advice = "keep the means to build them again, or push them to a registry"
         yield Effect(type="image", name=name, outcome=NEEDS_PERSON, reason="no other node keeps it", advice=advice)
 
 
 def failed_fetches(play: Play, services: Sequence[Service]) -> list[Effect]:
-    """The images of the services that a node has failed to fetch, if that node takes their volumes over."""
+    """The effects of images that a node failed to fetch, if the service's volumes would fail over to that node."""
     effects: dict[str, Effect] = {}
     for service in services:
         for node in _successors(play, service):

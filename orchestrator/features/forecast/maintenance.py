@@ -1,6 +1,7 @@
-"""Says whether a node may stop or go now, and what the swarm lacks. `node reboot` and `node replace` wait on this.
+"""Decides whether a node may be stopped or removed now. `node reboot` and `node replace` wait for that.
 
-It counts ready tasks, so it also protects a database that replicates itself, whose forecast is "unknown".
+It also lists the tasks, volume copies and image copies that the swarm lacks. It counts ready tasks, so it also protects
+a database that replicates itself, whose forecast is "unknown".
 """
 
 from collections.abc import Iterator, Sequence
@@ -37,7 +38,9 @@ LONG_GRACE_PERIOD = 60.0  # seconds; with a longer one, a task should not keep i
 
 
 def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Maintenance:
-    """What the swarm lacks now, and what holds back the maintenance of a node. `now` is the wall-clock time."""
+    """The tasks and copies that the swarm lacks, and the reasons why the node must not stop yet.
+
+    `now` is the wall-clock time."""
     copies, images = list(_missing_copies(snapshot, node)), list(_missing_images(snapshot, node))
     last_ones = [each.problem for each in (*copies, *images) if each.involves_node]
     return Maintenance(

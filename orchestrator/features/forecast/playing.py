@@ -41,7 +41,9 @@ def marked_down(node: types.Node, now: float) -> Change:
 
 
 def missing_image(snapshot: Snapshot, spec: types.TaskSpec) -> str:
-    """The name of one of the swarm's own images that no node can send. A node that runs an image has it too."""
+    """The name of an image of `spec` that the swarm stores itself, but that no node can send. Empty if there is none.
+
+    A node that runs an image can send it too."""
     for used in image_users(spec):
         if not used.image_in_swarm or catalog.holders_of(snapshot, used.image_digest):
             continue
@@ -81,7 +83,9 @@ class _SameHolders(ImageHolders):
 
 
 class Play:
-    """What follows from changes of the nodes `node_ids`. `now` is the wall-clock time."""
+    """Simulates how the swarm reacts to the loss, drain or reboot of the nodes `node_ids`.
+
+    `before` and `after` are the snapshots before and after the simulation. `now` is the wall-clock time."""
 
     def __init__(self, before: Snapshot, node_ids: Collection[str], now: float, *, has_quorum: bool) -> None:
         self.before = self.after = before
@@ -108,7 +112,9 @@ class Play:
             self._commit(list(self._expired_leases()))
 
     def shut_down(self, marks: Sequence[Change]) -> None:
-        """The nodes' managers still vote while their tasks are replaced."""
+        """Simulates a clean shutdown: applies `marks`, lets the managers replace the tasks, then marks the nodes down.
+
+        Managers on these nodes still vote while the tasks are replaced."""
         self._commit(marks)
         self._settle()
         self.run([marked_down(self.after.nodes[node_id], self.now) for node_id in self.node_ids])
@@ -166,9 +172,9 @@ class Play:
         return SetTaskStatus(task.id, status)
 
     def _move_report(self) -> list[Change]:
-        """The reports with which one moving volume advances: its target has a complete copy.
+        """Simulates the node reports that advance the move of one volume.
 
-        Its source has compared it, and reports no failure."""
+        The target reports a complete copy. The source reports that it has compared that copy without a failure."""
         for volume in self.after.table(kinds.VOLUME):
             name, home = volume.spec.name, volume.home
             if not _is_up(self.after, home.next_node_id) or not _is_up(self.after, home.node_id):

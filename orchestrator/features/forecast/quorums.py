@@ -1,4 +1,7 @@
-"""What becomes of services that replicate their own data. A declared quorum works while a majority of its members does."""
+"""Forecasts the effect on services that replicate their own data.
+
+Services with the label `swarm.quorum` keep working while a majority of their members does.
+"""
 
 from collections.abc import Sequence
 from math import ceil
@@ -18,7 +21,9 @@ _DECLARE = f"if they replicate each other, give them the label {QUORUM_LABEL}=NA
 
 
 def judge_member(play: Play, quorum: Quorum, effect: Effect, volumes: list[Effect]) -> None:
-    """Sets the outcome of a member's service. It empties `volumes`, the lost ones, if a majority still has their data."""
+    """Sets the outcome in `effect` for a service that is a member of a quorum.
+
+    `volumes` has the effects on its lost volumes. The list is cleared if a majority still has their data."""
     before, after = members_of(play.before, quorum), members_of(play.after, quorum)
     needed, healthy = majority_of(len(before)), {each.name for each in after if each.is_healthy}
     kept = [each for each in before if each.is_healthy and each.name in healthy and not play.is_lost(each.node_id)]
@@ -53,7 +58,9 @@ def _to_survive(play: Play, members: Sequence[QuorumMember]) -> str:
 def doubt_volumes(
     peers: Sequence[ServiceSpec], volumes: Sequence[Effect], *, others_stay: bool, is_declared: bool
 ) -> None:
-    """Corrects the effects of a member's lost volumes. They must not advise a failover, which could break the cluster."""
+    """Adjusts the effects on the lost volumes of a cluster's member, whose peers may have the same data.
+
+    The advice must not suggest a failover, which could break the cluster."""
     for volume in volumes:
         volume.advice = "" if is_declared else f"{_guess(peers)}; {_DECLARE}"
         if others_stay and volume.outcome == NEEDS_PERSON:

@@ -1,4 +1,4 @@
-"""One forecast, and the sentence that sums up several."""
+"""Builds the forecast for one scenario, and the sentence that summarizes several forecasts."""
 
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
@@ -36,7 +36,7 @@ class Scenario(NamedTuple):
 
 
 def loss_of(nodes: Sequence[types.Node], consensus: ConsensusStatus, now: float) -> Scenario:
-    """The nodes die together. `now` is the wall-clock time."""
+    """The scenario in which all these nodes fail at once. `now` is the wall-clock time."""
     left = set(voters(consensus)) - lost_managers(consensus) - {node.id for node in nodes}
     return Scenario(nodes, [marked_down(node, now) for node in nodes], 2 * len(left) > len(voters(consensus)))
 
@@ -57,9 +57,10 @@ def forecast(
     *,
     is_brief: bool = False,
 ) -> Forecast:
-    """Plays the whole swarm, and reports on `services`, the worst first.
+    """Simulates the scenario on the whole swarm, and returns the effects on `services`, the worst first.
 
-    It adds the images and the idle volumes that the caller `sees`. A brief one has only volumes that a drain would move."""
+    The result also has the images and unused volumes for which `sees(type, name)` is true. With `is_brief`, it omits
+    these images, and the unused volumes that a drain would not move."""
     play = Play(snapshot, {node.id for node in scenario.nodes}, now, has_quorum=scenario.keeps_quorum)
     (play.shut_down if scenario.shuts_down else play.run)(scenario.changes)
     data = lost_data(play)
@@ -86,7 +87,9 @@ def summary(forecasts: Sequence[Forecast], *, is_note: bool = False) -> str:
 
 
 def _worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
-    """Describes the worst effect. It leaves out guesses, and also images, because each new image has only one holder."""
+    """Describes the worst effect, ignoring guessed dependencies.
+
+    It also ignores images, because each new image is on only one node at first."""
     found = [
         Forecast(nodes=each.nodes, effects=effects)
         for each in forecasts
@@ -116,7 +119,7 @@ def _urgency(effect: Effect) -> tuple[int, int, bool, str]:
 
 
 def _is_guess(effect: Effect) -> bool:
-    """Whether a brief outage rests on a dependency that nobody has declared. Only then does it come with advice."""
+    """Whether the effect is a brief outage that rests on a guessed dependency. No other brief outage has advice."""
     return effect.outcome == RETURNS and bool(effect.advice)
 
 

@@ -1,4 +1,4 @@
-"""What becomes of each service: by its own tasks, by its volumes, and by the services that it needs."""
+"""Forecasts the effect on each service, from its own tasks, its volumes, and the services that it needs."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from math import ceil
@@ -141,7 +141,7 @@ def _clients(
 
 
 class _Neighbours:
-    """The services of each stack on each network."""
+    """Groups services by stack and network, to guess the clients of a service that has no known ones."""
 
     def __init__(self, snapshot: Snapshot, services: Sequence[types.Service]) -> None:
         self._snapshot = snapshot
@@ -152,9 +152,10 @@ class _Neighbours:
                 self._on.setdefault(place, []).append(service)
 
     def possible_clients(self, needed: types.Service, cause: Effect) -> Iterator[types.Service]:
-        """A service that listens only inside the swarm has some client in its stack, whose image may hold its address.
+        """Yields the services that may be clients of `needed`: those in its stack that share a network with it.
 
-        It yields the services of a network once for each outcome, because the same doubt changes nothing again."""
+        A service that listens only inside the swarm presumably has a client, whose image may contain its address. Each
+        network is yielded once for each outcome, because repeating an outcome changes nothing."""
         if needed.spec.routes or needed.spec.ports or not open_ports(self._snapshot, needed):
             return
         for place in self._places(needed):
@@ -169,7 +170,9 @@ class _Neighbours:
 
 
 def _doubt(effect: Effect, cause: Effect) -> bool:
-    """Like `inherit`, for a service that may not need the cause. The outcome is never worse than that of the cause."""
+    """Worsens the effect on a service that may depend on the service of `cause`. Returns whether it changed `effect`.
+
+    The new outcome is never worse than that of the cause."""
     if effect.outcome not in (UNAFFECTED, RETURNS) or rank(effect) <= rank(cause):
         return False
     if cause.outcome == RETURNS:

@@ -1,4 +1,4 @@
-"""What is left of the volumes, directories and images on lost nodes."""
+"""Forecasts which data of the volumes and host directories on lost nodes survives."""
 
 from collections.abc import Sequence
 
@@ -32,13 +32,13 @@ MORE_MANAGERS = "add managers, so that a majority is left: " + swarmctl("node pr
 
 
 def lost_data(play: Play) -> list[NodeData]:
-    """What the lost nodes have."""
+    """The volumes and host directories on the lost nodes."""
     lost = (play.before.nodes[node_id] for node_id in sorted(play.node_ids) if play.is_lost(node_id))
     return [each for node in lost for each in data_of_node(play.before, node)]
 
 
 def data_effects(play: Play, found: Sequence[NodeData]) -> list[Effect]:
-    """One for each name, which several lost nodes may have."""
+    """Returns one effect for each volume or directory name, even if several lost nodes have that name."""
     return [_data_effect(play, each) for _, each in sorted({each.name: each for each in found}.items())]
 
 
@@ -103,7 +103,9 @@ def _doubts(play: Play, comparison: types.CopyComparison) -> str:
 
 
 def _to_go_back_together(play: Play, volume: types.Volume, ahead: types.Volume) -> str:
-    """The next step after which `ahead` goes back to the same moment as the volume."""
+    """The advice that makes `volume` and `ahead` return to the same moment in a failover.
+
+    `ahead` is a volume that would otherwise keep later writes."""
     before, name = play.before, ahead.spec.name
     user = min(users_of(before, ahead), key=lambda each: each.spec.name)
     is_apart = primaries_of(before, user, name) != {volume.home.node_id}

@@ -20,15 +20,17 @@ _PRIVATE_ENDINGS = (
 
 
 def directory_of(spec: AcmeSpec, *, in_lab: bool) -> str:
-    """The URL of the swarm's ACME authority. Empty if it has none.
+    """Returns the URL of the swarm's ACME authority, or "" if it has none.
 
-    A lab has no public one, even if it was restored from the snapshot of a real swarm."""
+    A lab (a test swarm on one machine) never uses a public authority, even if it was restored from the snapshot of a
+    real swarm."""
     url = spec.directory or LETS_ENCRYPT
     return "" if url == OFF or (in_lab and not is_private(host_of(url))) else url
 
 
 def issuer_of(domain: str, directory: str) -> str:
-    """The issuer of a domain whose routes name none."""
+    """Returns the default issuer of a domain: the ACME authority at `directory` for a public name, and otherwise the
+    internal CA."""
     return directory if directory and not is_private(domain) else INTERNAL
 
 
@@ -41,7 +43,7 @@ def is_private(host: str) -> bool:
 
 
 def host_of(issuer: str) -> str:
-    """What users see of an issuer."""
+    """Returns the name under which users see an issuer: the host of its URL, or the issuer itself if that is no URL."""
     return urlsplit(issuer).hostname or issuer
 
 

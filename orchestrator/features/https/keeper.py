@@ -1,4 +1,7 @@
-"""The leader's task that keeps the certificates of routes: it runs the decisions of `upkeep` and `orders`."""
+"""The leader's task that issues and renews the certificates of routes.
+
+It runs the decisions of `upkeep` and `orders`.
+"""
 
 import asyncio
 import logging
@@ -44,7 +47,7 @@ async def run_client(job: AcmeJob) -> Mapping[str, AcmeResult]:
 
 
 def new_job(snapshot: Snapshot, directory: str, *, order: bool) -> AcmeJob:
-    """A job with the swarm's settings and account, and without domains."""
+    """Returns a job for the ACME client with the swarm's settings and account. The caller adds the domains."""
     keys, secret = require_cluster(snapshot).site_keys, dns_secret(snapshot)
     job = AcmeJob(spec=acme_spec(snapshot), order=order, account_key_pem=keys.acme_key_pem)
     job.spec.directory, job.thumbprint = directory, keys.acme_thumbprint
@@ -106,7 +109,9 @@ class CertificateKeeper:
                 await asyncio.sleep(WRITE_DELAY)
 
     async def _keep_up(self) -> None:
-        """A swarm that never had a route gets no keys."""
+        """Creates the internal CA if it is missing, and stores the certificate changes that need no ACME authority.
+
+        A swarm that never had a route gets no keys."""
         snapshot = self.store.snapshot()
         if all_routed(snapshot) or snapshot.table(kinds.SITE_CERTIFICATE):
             await self.transactions.update(lambda newest: internal_ca.missing_keys(newest, self.clock.wall()))
@@ -118,9 +123,10 @@ class CertificateKeeper:
         return upkeep(snapshot, self._directory(snapshot), now, sign=sign, ids=self.ids)
 
     def _job(self, domains: Iterable[str], *, order: bool) -> AcmeJob:
-        """A job for these domains.
+        """Returns a job for the ACME client that checks or orders these domains.
 
-        It leaves out those that no longer want the swarm's authority, so it never calls another one."""
+        It leaves out the domains whose issuer is no longer the swarm's authority, so the client never calls another
+        authority."""
         snapshot = self.store.snapshot()
         job = new_job(snapshot, self._directory(snapshot), order=order)
         for each in map(snapshot.table(kinds.SITE_CERTIFICATE).by_name, domains):

@@ -196,7 +196,9 @@ def _set_problem(stored: SiteProblem, found: SiteProblem, now: float) -> None:
 
 
 def serving(snapshot: Snapshot, domain: str) -> SiteCertificate | None:
-    """The certificate that proxies show for a domain, unless its routes name a secret."""
+    """Returns the certificate that the swarm has issued for the domain or its wildcard, or None.
+
+    Proxies present that certificate, unless the domain's routes name a secret."""
     found = map(snapshot.table(kinds.SITE_CERTIFICATE).by_name, (domain, wildcard_of(domain)))
     return next((each for each in found if each is not None and each.in_use), None)
 

@@ -1,6 +1,7 @@
 """The leader's task that keeps only healthy proxies in the DNS records of the names of `--proxy-dns`.
 
-It asks each proxy as a client would. A node's state would say less: its proxy also serves while its `swarmd` is down.
+It sends an HTTP request to each proxy, as a client would. A node's state would say less: its proxy also serves while
+its `swarmd` is down.
 """
 
 import asyncio
@@ -35,15 +36,18 @@ type Results = Mapping[str, Sequence[bool]]  # of the last checks, by address
 
 
 def dns_names(snapshot: Snapshot) -> Sequence[str]:
-    """The names whose DNS records the swarm keeps. None on standby, because the records may lead to the original swarm."""
+    """Returns the names whose DNS records the swarm manages.
+
+    A restored swarm on standby manages none, because the records may lead to the original swarm."""
     cluster = snapshot.cluster
     return () if cluster is None or is_on_standby(cluster) else cluster.spec.proxy.dns_names
 
 
 def records_of(names: Sequence[str], results: Results, known: Collection[str]) -> ProxyRecords:
-    """Decides which addresses the DNS records should have.
+    """Decides which addresses the DNS records should have, and which they should lose.
 
-    `results` has all proxies, and `known` all addresses of nodes. The record of an undecided proxy stays as it is."""
+    `results` has the last health checks of each proxy, and `known` has all addresses of nodes. If the checks of a proxy
+    are too few or disagree, its record stays as it is."""
     healthy = [address for address, last in results.items() if last.count(True) >= AGREEING]
     failed = [address for address, last in results.items() if last.count(False) >= AGREEING]
     others = [address for address in known if address not in results]
@@ -129,7 +133,9 @@ def _job(snapshot: Snapshot, records: ProxyRecords) -> AcmeJob:
 
 
 def _adds_nothing(job: AcmeJob, sent: AcmeJob) -> bool:
-    """Whether `sent` asked for all that `job` asks for. So a single lost check causes no call to the provider."""
+    """Whether the last update, `sent`, already made every change that `job` asks for.
+
+    So a single failed health check causes no call to the provider."""
     new, old = job.records, sent.records
     is_same_target = (job.dns_settings, new.names) == (sent.dns_settings, old.names)
     return is_same_target and set(new.healthy) <= set(old.healthy) and set(new.unwanted) <= set(old.unwanted)

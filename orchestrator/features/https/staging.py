@@ -11,11 +11,10 @@ from orchestrator.features.https.keeper import Client, new_job, run_client
 
 
 async def try_order(snapshot: Snapshot, domain: str, directory: str, client: Client = run_client) -> SiteProblem:
-    """Tries an order, and returns its problem, if any.
+    """Checks the domain and orders a test certificate. Returns the problem, which is empty after a success. Raises
+    SwarmError.
 
-    Of Let's Encrypt it asks the staging service, which has limits of its own.
-
-    Raises SwarmError."""
+    For Let's Encrypt it uses the staging service, which has separate rate limits."""
     if is_on_standby(snapshot.cluster):
         raise FailedPrecondition(ON_STANDBY)
     if issuer_of(domain, directory) == INTERNAL:

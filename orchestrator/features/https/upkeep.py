@@ -61,9 +61,10 @@ def upkeep(snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: I
 
 
 def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, str]:
-    """The domains that need a certificate, each with its issuer. A wildcard stands for the domains that it covers.
+    """Maps each domain that needs a certificate to its issuer. A wildcard replaces the domains that it covers.
 
-    A wildcard that lost its own route continues to cover them: their orders could exceed the authority's limits."""
+    A wildcard whose own route was removed continues to cover them, because separate orders could exceed the authority's
+    rate limits."""
     routed = {
         domain: INTERNAL if route.issuer == ROUTE_ISSUER_INTERNAL else issuer_of(domain, directory)
         for domain, route in deciding_routes(snapshot).items()
@@ -89,7 +90,9 @@ def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, 
 
 
 def deciding_routes(snapshot: Snapshot) -> dict[str, Route]:
-    """The route that chooses the certificate, for each domain."""
+    """Maps each domain to the route that chooses its certificate.
+
+    A route that names a certificate or an issuer wins over the others."""
     routes = (route for service in all_routed(snapshot) for route in service.spec.routes)
     return {
         route.domain: route for route in sorted(routes, key=lambda route: bool(route.certificate.name or route.issuer))
@@ -97,7 +100,7 @@ def deciding_routes(snapshot: Snapshot) -> dict[str, Route]:
 
 
 def install(certificate: SiteCertificate, issued: Issued, issuer: str, now: float) -> None:
-    """Replaces the chain and the key."""
+    """Puts the issued chain and key into `certificate`, and sets its issuer, expiry and renewal time."""
     life = issued.expires - now
     certificate.chain_pem, certificate.private_key_pem = issued.chain_pem, issued.private_key_pem
     certificate.issuer = issuer
@@ -106,7 +109,7 @@ def install(certificate: SiteCertificate, issued: Issued, issuer: str, now: floa
 
 
 def end_backoff(certificate: SiteCertificate, now: float) -> None:
-    """Allows the next order at once, after a new check."""
+    """Resets the backoff, so that the next order may follow a new check at once. The delay of a rate limit stays."""
     certificate.failures = 0
     if certificate.failure.kind != RATE_LIMIT or seconds_of(certificate.retry_at) < now:
         certificate.retry_at.CopyFrom(timestamp(now))

@@ -22,7 +22,7 @@ _DISCORD_LENGTH, _GOOGLE_CHAT_LENGTH = 2000, 4096  # of a message
 
 
 def about(swarm: str, changes: SettledChanges) -> bytes:
-    """Reports which problems appeared and which are resolved."""
+    """Returns the JSON message that reports which problems appeared and which are resolved."""
     lines = [f"{'🔴' if each.severity == 'critical' else '🟠'} {_sentence(each)}" for each in changes.appeared]
     lines += [f"🟢 over: {_sentence(each).partition(': ')[0]}" for each in changes.over]
     if len(lines) > MAX_LINES:
@@ -33,7 +33,7 @@ def about(swarm: str, changes: SettledChanges) -> bytes:
 
 
 def plain(swarm: str, lines: Sequence[str], **more: Any) -> bytes:
-    """A message with this text."""
+    """Returns a JSON message with the swarm's name and these lines as its text. `more` adds fields."""
     text = f"Swarm {swarm}: {lines[0]}" if len(lines) == 1 else "\n".join([f"Swarm {swarm}:", *lines])
     return json.dumps({"text": text, "swarm": swarm, **more}, ensure_ascii=False).encode()
 
@@ -52,13 +52,17 @@ def for_receiver(url: str, message: bytes) -> bytes:
 
 
 def _shortened(text: str, length: int) -> str:
-    """Counts in UTF-16, where an emoji counts twice, so that the text fits however the receiver counts."""
+    """Cuts the text to `length` UTF-16 code units.
+
+    An emoji takes two of those, so the text fits however the receiver measures it."""
     units = text.encode("utf-16-le")
     return text if len(units) <= 2 * length else units[: 2 * length - 2].decode("utf-16-le", "ignore") + "…"
 
 
 def _sentence(found: Finding | Notice) -> str:
-    """A long problem, such as one with an error of a container, leaves room for the commands of the advice."""
+    """Returns the chat line for a problem and its advice.
+
+    A long problem, such as one with a container's error, is cut so that the commands in the advice still fit."""
     text = " ".join(filter(None, (found.name and f"{found.type} {found.name}", found.problem)))
     if isinstance(found, Finding) and found.advice:
         advice = f" → {found.advice}"

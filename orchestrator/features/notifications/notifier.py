@@ -128,7 +128,9 @@ class Notifier:
                         group.create_task(self._notify(receiver, findings))
 
     def _rounds(self, *owners: Kind[Any]) -> Rounds:
-        """Checks that rest while none of these owners has a webhook."""
+        """Returns the timer for the regular checks.
+
+        It sleeps while no object of these kinds (cluster, team) has a webhook."""
         return Rounds(self.store, owners, lambda owner: owner.notifications.url, CHECK_INTERVAL, self.pause)
 
     def _receiver(self, team: str, owner: Owner, before: _Receiver | None) -> _Receiver:
@@ -170,7 +172,9 @@ class Notifier:
         return left
 
     async def _record(self, receiver: _Receiver) -> None:
-        """Stores what the receiver knows, for the next leader. If this fails, the next check retries."""
+        """Stores the problems that the receiver was notified of, so that the next leader does not repeat them.
+
+        If this fails, the next check retries."""
         wanted = types.Notifications(url=receiver.url, notices=receiver.known.values())
 
         def decide(snapshot: Snapshot) -> list[Update]:
@@ -186,7 +190,9 @@ class Notifier:
     # ------------------------------------------------------------------------------------------ on every manager
 
     async def watch_leader(self, node_id: str) -> None:
-        """Reports that the swarm has no leader, if this manager is the first of those that reach each other."""
+        """Notifies the webhook when the swarm has lost its leader, and when it has one again. Runs until cancelled.
+
+        Of the managers that reach each other, only the one with the lowest node id reports the loss."""
         since, reported = self.clock.monotonic(), False
         rounds = self._rounds(kinds.CLUSTER)
         while True:

@@ -14,7 +14,9 @@ MAX_NOTICES = 200
 
 
 def notable(findings: Iterable[Finding]) -> dict[Key, Finding]:
-    """The problems, the most urgent ones if there are very many."""
+    """Returns the findings to notify of, by key: the first `MAX_NOTICES` problems, which are the most urgent.
+
+    Notes, and findings about the notifications themselves, are left out."""
     found: dict[Key, Finding] = {}
     for finding in findings:
         if not finding.note and finding.kind != "notifications" and len(found) < MAX_NOTICES:
@@ -29,7 +31,7 @@ class SettledChanges(NamedTuple):
 
 @dataclass
 class Debouncer:
-    """Remembers since when the problems differ from what the receiver knows."""
+    """Remembers since when each problem has been new or resolved without the receiver being notified."""
 
     _since: dict[Key, float] = field(default_factory=dict)
 

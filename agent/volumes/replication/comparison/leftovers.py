@@ -1,7 +1,8 @@
-"""Compares the contents that a move or failover left on this node with their successor.
+"""Compares the old contents that a move or failover left on this node with their successor, the contents now in use.
 
-Versions say that the successor has all their writes, but not that its bytes are right. So the old contents count as replaced
-only after each file whose mtime the successor has kept was found there unchanged.
+Versions show that the successor has all writes of the old contents, but not that its bytes are intact. So each file
+that has the same mtime in both must also have the same bytes. Only then are the old contents reported as redundant, or
+removed.
 """
 
 import logging
@@ -19,9 +20,10 @@ log = logging.getLogger(__name__)
 
 @dataclass(eq=False)
 class Leftover:
-    """Old contents of a volume that are compared with their successor.
+    """One comparison of a volume's `old` contents, which a move or failover left behind, with the `successor` that
+    replaced them.
 
-    `if_same` is called if the `successor` has all that is needed of the `old` contents."""
+    `if_same` is called if all files with the same mtime in both also have the same bytes."""
 
     volume: str
     old: Path
@@ -36,7 +38,8 @@ class Leftover:
         return self._position is not None
 
     async def steps(self) -> AsyncGenerator[None]:
-        """Yields after each batch. Raises SwarmError and OSError."""
+        """Compares the files, and yields after each batch of pieces so that the caller can pause. Raises SwarmError and
+        OSError."""
         walk = Walk(self.old, self._position or Piece())
         while batch := await in_own_thread(walk.take, READ_TIMEOUT):
             differing = await in_own_thread(lambda: self._differing(batch), READ_TIMEOUT)

@@ -27,7 +27,9 @@ class Piece(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """A piece as it was read, and its file just afterwards. All is empty if there is no regular file."""
+    """The checksum of one piece of a file, and the file's state just after the read.
+
+    All fields are empty if the path is not a regular file."""
 
     checksum: bytes = b""  # also empty if the disk failed
     size: int = 0  # of the piece
@@ -40,16 +42,18 @@ class Reading(NamedTuple):
 
 
 class Walk:
-    """The pieces of a tree from `start` on, sorted by path. It keeps no file open, and the tree may change meanwhile.
+    """Iterates over the 64 KiB pieces of all files below `root`, from the piece `start` on, sorted by path.
 
-    `skipped`: the files whose remaining pieces it leaves out."""
+    It keeps no file open, and the tree may change meanwhile. It leaves out the remaining pieces of the files in
+    `skipped`."""
 
     def __init__(self, root: Path, start: Piece, skipped: Container[bytes] = ()) -> None:
         self._root, self._start, self._skipped = root, start, skipped
         self._pieces = self._below(b"")
 
     def take(self) -> list[Piece]:
-        """The next batch. Empty at the end. After an error, the walk must not be used again."""
+        """Returns the next batch of pieces, which is empty at the end. After an error, the walk must not be used
+        again."""
         with Tree(str(self._root)) as self._tree:
             return list(islice(self._pieces, BATCH))
 
@@ -85,7 +89,10 @@ class Walk:
 
 
 def read(root: Path, pieces: Iterable[Piece], *, cached: bool = False) -> list[Reading]:
-    """Reads from the disk, which leaves the page cache to the containers. `cached`: as other programs read."""
+    """Reads the pieces, and returns their checksums in the same order.
+
+    It bypasses the page cache, so that it evicts nothing of the containers. With `cached`, it reads through the cache,
+    as other programs do."""
     found: list[Reading] = []
     with Tree(str(root)) as tree:
         for path, of_file in groupby(pieces, attrgetter("path")):

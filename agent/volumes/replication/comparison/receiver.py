@@ -1,7 +1,8 @@
 """The side of a comparison on the node that has the copy: it reads checksums, stores the record, and prepares repairs.
 
-The primary node wins, but the damage may be on its disk. So before a repair, the copy's versions of the differing files
-become a volume `NAME.before-TIME`, which only users remove. It has hard links, so making it takes neither time nor space.
+A repair overwrites the copy with the files of the primary node, but the damage may be on that node's disk. So before a
+repair, the copy's versions of the differing files become a volume `NAME.before-TIME`, which only users remove. That
+volume has hard links, so making it takes neither time nor space.
 """
 
 import asyncio
@@ -37,7 +38,7 @@ MAX_SHOWN = 200  # characters of a path in the node's report
 
 @dataclass(eq=False)
 class ComparedCopies:
-    """The receiver's side of comparisons.
+    """Answers a primary node that compares its volume with this node's copy.
 
     The caller has checked that the requests come from the volume's primary node. The methods raise SwarmError."""
 
@@ -46,9 +47,10 @@ class ComparedCopies:
     _reading: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)  # so primary nodes slow each other down
 
     async def checksums(self, request: ChecksumRequest) -> ChecksumResponse:
-        """The checksums of these pieces of a copy.
+        """Returns the checksums of the requested pieces of a copy.
 
-        Rounds continue meanwhile. That can only cause a suspect, and no round runs while the primary node judges those."""
+        Replication may change the copy meanwhile. At worst, the primary node then checks a piece again, and it pauses
+        replication for that check."""
         pieces = [Piece(each.path, each.offset) for each in request.pieces]
         _check_paths(piece.path for piece in pieces)
         if len(pieces) > MAX_PIECES or any(piece.offset % PIECE_BYTES or piece.offset >> 62 for piece in pieces):
@@ -113,7 +115,8 @@ def _check_paths(paths: Iterable[bytes]) -> None:
 
 
 def _link(source: Path, paths: Sequence[bytes], target: Path, room: int) -> int:
-    """Links those files into `target` that fit into `room` bytes. Returns how many others there are."""
+    """Hard-links the files at `paths` from `source` into `target`, up to a total of `room` bytes. Returns how many it
+    left out."""
     left_out = len(paths)
     with Tree(str(source)) as tree:
         for path in paths:

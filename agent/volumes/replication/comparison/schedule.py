@@ -1,7 +1,7 @@
-"""Runs this node's comparisons one at a time, and connects them with the rounds of its volumes.
+"""Runs this node's comparisons of copies one at a time, and coordinates them with the rounds of replication.
 
-A comparison rests between its batches, so the containers have the disk nine tenths of the time. One that a move waits for comes
-first, and does not rest.
+A comparison pauses between its batches, so the containers have the disk nine tenths of the time. If a move waits for a
+comparison, that one runs first and does not pause.
 """
 
 import asyncio
@@ -39,7 +39,7 @@ NEVER = float("inf")
 
 
 class ComparisonJob(Protocol):
-    """A comparison of a copy, or of a leftover."""
+    """A comparison that runs in steps: of a copy with its volume, or of old contents with those that replaced them."""
 
     volume: str
     is_urgent: bool
@@ -75,7 +75,7 @@ class Comparisons:
     # ---------------------------------------------------------------------------------------------------------- copies
 
     def follow(self, volumes: Iterable[Volume]) -> None:
-        """Adapts the comparisons to the current volumes.
+        """Drops the comparisons that are outdated, and marks those as urgent that a move waits for.
 
         Call this with the volumes whose primary node is this one, whenever they may have changed."""
         self._volumes = {each.id: each for each in volumes if not each.home.conflict}
@@ -89,7 +89,8 @@ class Comparisons:
         self._wake.beat()
 
     def reading_in(self, volume: Volume, quiesce: Quiesce) -> Quiesce:
-        """The context for one round, in which the comparisons also read their busy pieces."""
+        """Wraps `quiesce` for one round, so that the volume's comparisons read their constantly changing pieces during
+        the freeze."""
         comparisons = list(self._copies.get(volume.id, {}).values())
         for each in comparisons:
             each.before_round()
@@ -104,9 +105,11 @@ class Comparisons:
         return quiesced
 
     async def after_round(self, volume: Volume, targets: Mapping[str, CopyTarget], made: Round, began: float) -> None:
-        """Advances the comparisons of a volume's copies.
+        """Lets each comparison of the volume recheck its mismatches after the round `made`. New copies get a
+        comparison.
 
-        Call this before the volume's next round. `began` is monotonic. It can be cancelled."""
+        Call this before the volume's next round. `began` is the monotonic time at which the round began. The call can
+        be cancelled."""
         name, primary = volume.spec.name, volume.home
         for node_id, target in targets.items():
             is_complete, record = node_id not in made.problems, made.comparisons.get(node_id)
@@ -122,16 +125,17 @@ class Comparisons:
         self.follow(self._volumes.values())
 
     def round_due(self, volume: Volume) -> float:
-        """When the comparison for a move needs a round, as monotonic time."""
+        """The monotonic time at which the comparison for a move needs another round of replication. NEVER if it needs
+        none."""
         comparison = self._for_move(volume)
         return self._retry_at(comparison) if comparison is not None and comparison.awaits_round else NEVER
 
     def is_compared(self, volume: Volume) -> bool:
-        """Whether the copy on the volume's next primary node was compared for this move, and is right."""
+        """Whether the copy on the destination of the volume's move was compared for this move, and matches."""
         return (comparison := self._for_move(volume)) is not None and comparison.is_done
 
     def describe(self, held: HeldVolume) -> None:
-        """Adds the comparison for a move to the report of the primary node."""
+        """Adds the progress of the comparison for a move to `held`, this node's report of the volume."""
         volume = self._volumes.get(held.volume_id)
         if volume is not None and (comparison := self._for_move(volume)) is not None:
             held.compared_bytes = comparison.compared_bytes
@@ -146,9 +150,11 @@ class Comparisons:
     # ------------------------------------------------------------------------------------------------------- leftovers
 
     async def find_leftovers(self) -> None:
-        """Finds the leftovers that need a comparison.
+        """Schedules comparisons for the old contents that moves and failovers have left on this node. Call this
+        regularly.
 
-        Call this now and then. A leftover is compared once, unless it or its successor's comparison changes."""
+        Old contents are compared with their successor once. That is repeated if they change, or if the successor's copy
+        was verified again."""
         store = self.store
         wanted = {aside: (name, store.path(name), self._remove_duplicate) for aside, name in store.duplicates.items()}
         states: dict[str, object] = dict.fromkeys(wanted)
@@ -163,7 +169,9 @@ class Comparisons:
         self._leftovers = known
 
     def _beside_verified_copies(self) -> Iterable[tuple[About, object]]:
-        """The leftovers whose successor has a copy here that a comparison found right."""
+        """Finds the volumes that have left old contents here, and of which this node also has a newer, verified copy.
+
+        Returns the metadata of each, with a value that changes if the old contents must be compared again."""
         found = []
         for about in self.store.own():
             if is_left_behind(about) and not about.compared:

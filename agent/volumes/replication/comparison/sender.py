@@ -56,16 +56,20 @@ class ComparisonVerdict(enum.Enum):
 
 @dataclass(frozen=True)
 class Suspect:
+    """A piece whose checksum did not match the copy. It is checked again after the next round of replication."""
     reading: Reading
     read_at: float  # monotonic
     is_busy: bool = False
 
 
 def judge(copy: bytes, before: Reading, after: Reading, frozen: tuple[bytes, bytes] | None = None) -> ComparisonVerdict:
-    """Judges the checksum of a piece in the `copy` that a round has made. The volume's piece was read `before` and `after`
-    that round, and perhaps at both ends of its freeze."""
+    """Decides whether one piece of a copy is right, wrong, or changing too often to tell (busy).
+
+    `copy` is the piece's checksum in the copy after a round of replication. `before` and `after` are the volume's piece
+    before and after that round. `frozen` has its checksums at the start and the end of the round's freeze, if it was
+    read then."""
     if frozen is not None:
-        # A writer that is not frozen leaves no instant to compare with. Those on the host are not, nor those with `--before`.
+        # A piece that changed during the freeze proves nothing. Host processes and `--before` writers still run.
         return ComparisonVerdict.WRONG if frozen[0] and frozen[0] == frozen[1] != copy else ComparisonVerdict.RIGHT
     if not after.checksum or copy in (before.checksum, after.checksum):
         return ComparisonVerdict.RIGHT
@@ -74,10 +78,10 @@ def judge(copy: bytes, before: Reading, after: Reading, frozen: tuple[bytes, byt
 
 @dataclass(eq=False)
 class Comparison:
-    """The comparisons of one copy, until either node restarts. The first begins at once, since a crash may have done harm.
-    If `record` shows that one is under way, that one ends first.
+    """Compares one copy with its volume, again and again, until either node restarts.
 
-    The methods raise SwarmError and OSError. All can be cancelled, and repeated."""
+    The first comparison begins at once, because a crash may have damaged files. If `record` shows an unfinished
+    comparison, that one ends first. The methods raise SwarmError and OSError. All can be cancelled, and repeated."""
 
     volume: str
     generation: int
@@ -107,12 +111,12 @@ class Comparison:
 
     @property
     def is_done(self) -> bool:
-        """Whether a comparison has ended since the last reason for one."""
+        """Whether no comparison is running, and none is still owed after a restart or for a move."""
         return not self._is_wanted and not self.record.HasField("position")
 
     @property
     def awaits_round(self) -> bool:
-        """Whether nothing can continue before a round."""
+        """Whether the comparison can only continue after the next round of replication."""
         return not self.is_done and not self.has_work()
 
     def has_work(self) -> bool:
@@ -130,7 +134,8 @@ class Comparison:
     # -------------------------------------------------------------------------------------------------------- the scan
 
     async def steps(self) -> AsyncGenerator[None]:
-        """Yields after each batch. Take the next step only if it `has_work`."""
+        """Runs the comparison, and yields after each batch of pieces. The caller takes the next step only if `has_work`
+        is true."""
         async with self._connected() as stub:
             walk = None
             while True:
@@ -189,7 +194,10 @@ class Comparison:
 
     @asynccontextmanager
     async def in_freeze(self) -> AsyncIterator[None]:
-        """Reads some busy pieces at both ends of the context, in which a round takes the files. It never fails a round."""
+        """Reads some constantly changing pieces at the start and at the end of a round's freeze, which this context
+        wraps.
+
+        A failed read never fails the round."""
         self._frozen, self._freezes = {}, self._freezes + 1
         is_only = self._freezes == 1  # or it is not known which freeze the copy shows
         first = await self._read_briefly([piece for piece, each in self._suspects.items() if each.is_busy and is_only])
@@ -211,9 +219,12 @@ class Comparison:
         return {}
 
     async def after_round(self, began: float, *, is_complete: bool) -> None:
-        """Judges the suspects from before the round that `began` at this monotonic time. No other round may run meanwhile.
+        """Rechecks the pieces that mismatched before this round of replication, and asks for the repair of wrong files.
 
-        A move may never complete a copy before its tasks stop. Then rsync gets the suspects without a verdict."""
+        `began` is the monotonic time at which the round began. No other round may run meanwhile.
+
+        During a move, a round may never produce a complete copy until the tasks stop. If the round is not complete, no
+        piece is judged, and rsync compares the files that the scan has skipped."""
         self._awaits_rsync = False
         if not self._suspects:
             return
@@ -236,7 +247,8 @@ class Comparison:
             )
 
     async def _judge(self, stub: NodeCopiesAsyncStub, suspects: dict[Piece, Suspect]) -> dict[Piece, Suspect]:
-        """Returns the suspects that are wrong or busy."""
+        """Compares the mismatched pieces with the copy again. Returns those that are wrong, or that changed too often
+        to tell."""
         copy = dict(zip(suspects, await self._ask(stub, list(suspects)), strict=True))
         unmatched = [piece for piece, each in suspects.items() if copy[piece] != each.reading.checksum]
         left = {}
@@ -276,6 +288,7 @@ class Comparison:
         return await in_own_thread(lambda: read(self.source, pieces, cached=cached), READ_TIMEOUT)
 
     async def _ask(self, stub: NodeCopiesAsyncStub, pieces: Sequence[Piece]) -> Sequence[bytes]:
+        """Fetches the checksums of these pieces from the node that has the copy."""
         request = ChecksumRequest(volume=self.volume, generation=self.generation)
         request.pieces.extend(FilePiece(path=path, offset=offset) for path, offset in pieces)
         checksums: Sequence[bytes] = (await stub.Checksum(request, timeout=2 * READ_TIMEOUT)).checksums

@@ -3,8 +3,8 @@
 A node is suitable if it meets the constraints, can run the image, is not drained and has not left the swarm. A paused node
 keeps its task but gets no new one. If a node is down, its slot stays, and the task continues when the node returns.
 
-An update that excludes a task's node keeps that task until the new spec has found a node. A host that gives up the name
-in a constraint keeps its task too, but gets no new one.
+An update that excludes a task's node keeps that task until the new spec has found a node. A host that is renamed, and
+so no longer meets a hostname constraint, keeps its task too, but gets no new one.
 """
 
 from collections.abc import Collection, Hashable, Iterable, Sequence
@@ -99,7 +99,9 @@ def _stop(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
 
 
 def kept_nodes(snapshot: Snapshot, service: Service) -> set[str]:
-    """The ids of the nodes that the service's update excludes, and that keep their tasks because it fits no node."""
+    """The ids of the nodes that keep their old tasks although the update excludes them.
+
+    They keep the tasks only until a task of the new spec has found a node."""
     revision = snapshot.revisions.get(service.revision_id)
     is_updating = service.update_status.state in (UPDATE_STATE_UNSPECIFIED, *IN_PROGRESS)
     if revision is None or not is_updating or not keeps_old_tasks(service):
@@ -116,7 +118,7 @@ def kept_nodes(snapshot: Snapshot, service: Service) -> set[str]:
 
 
 def _renamed_nodes(snapshot: Snapshot, service: Service) -> set[str]:
-    """The ids of the nodes that keep a task of the current spec, although their hosts have lost the name that it asks for."""
+    """The ids of the nodes that keep a current task, although their hosts were renamed and now break its constraint."""
     revision = snapshot.revisions.get(service.revision_id)
     if revision is None:
         return set()
@@ -131,7 +133,9 @@ def _renamed_nodes(snapshot: Snapshot, service: Service) -> set[str]:
 
 
 def keeps_old_tasks(service: Service) -> bool:
-    """Whether `kept_nodes` applies. A deployment may exclude all nodes on purpose, to stop the tasks."""
+    """Whether this is a global service that keeps its old tasks while an update fits no node.
+
+    It does not if it is stopped, or if an unfinished deployment excludes all nodes on purpose, to stop the tasks."""
     is_global = mode_name(service.spec) == Global.name and not service.stopped
     is_on_purpose = UNFINISHED_DEPLOY in service.spec.task.placement.constraints
     return is_global and not is_on_purpose
@@ -146,7 +150,7 @@ def _has_found_node(task: Task) -> bool:
 
 
 def _is_excluded(state: ServiceState, task: Task) -> bool:
-    """Whether only the new spec keeps a placed task from its node."""
+    """Whether the task's node meets the task's own spec, but not the service's new spec."""
     snapshot, condition = state.snapshot, state.node_condition(task)
     own = snapshot.revisions.get(task.revision_id)
     if (

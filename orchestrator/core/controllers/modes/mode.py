@@ -37,14 +37,16 @@ class Mode(ABC):
 
     @abstractmethod
     def desired(self, snapshot: Snapshot, service: Service) -> int:
-        """How many tasks there should be now."""
+        """How many tasks the service should have now."""
 
     @abstractmethod
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
         """Adds or removes slots to reach the desired number. `slots` contains those that the round looks at."""
 
     def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        """Replaces `arrange` while the service waits for another one. Its tasks keep running, but a job starts none."""
+        """Runs instead of `arrange` while the service waits for a dependency.
+
+        The service's tasks keep running, but a job starts no task."""
         return Arrangement([], list(slots) if self.updates_slots else [])
 
     def has_arrived(self, task: Task) -> bool:

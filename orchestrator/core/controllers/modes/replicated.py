@@ -51,7 +51,7 @@ class Replicated(Mode):
 
 
 def _scale_down(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], surplus: int) -> Arrangement:
-    """Gives up `surplus` slots. An ordered service stops one at a time."""
+    """Stops the tasks of `surplus` slots. An ordered service stops one slot at a time."""
     victims = victims_first(view, [*claimed, *view.slots(view.idle)])
     if view.service.spec.ordered or _slots_have_data(view):
         victims.sort(key=lambda slot: -slot.current[0].slot)
@@ -73,7 +73,7 @@ def _slots_have_data(view: ServiceView) -> bool:
 
 
 def _scale_up(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], lacking: int) -> Arrangement:
-    """Opens the `lacking` slots with the lowest free numbers, except those whose old task has yet to stop."""
+    """Creates tasks for `lacking` more slots, with the lowest free numbers. A slot whose old task is stopping waits."""
     stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in slots if slot.current}
     if not _keeps_its_numbers(view):
         busy |= {slot.key for slot in slots if slot.leaving and not _may_leave_data(view, slot)}

@@ -39,12 +39,15 @@ def shorten_grace(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
 
 
 def starts_at(service: Service) -> float | None:
-    """The wall-clock time at which the lease of a restore expires. None if there is no lease."""
+    """The wall-clock time at which a service that a restore has stopped starts again, unless the restore renews its
+    lease.
+
+    None if no restore holds such a lease."""
     return seconds_of(service.restore_stop.until) or None
 
 
 def with_stopped(service: Service, stopped: bool) -> Service:
-    """A copy that is stopped or started, without a lease."""
+    """A copy of the service that is stopped or started. The lease of a restore that had stopped it is removed."""
     changed = copy_of(service)
     changed.ClearField("restore_stop")
     if service.stopped != stopped:

@@ -1,10 +1,10 @@
 """Gives each task of a pod's main service one task of each sidecar.
 
-A sidecar is created when its partner has a node, starts when the partner may, and stops with it. If it exits, it restarts
-in the same pod, by its own restart policy.
+A sidecar task's *partner* is the main task that it runs beside. The sidecar is created when its partner has a node,
+starts when the partner may, and stops with it. If it exits, it restarts in the same pod, by its own restart policy.
 
-A sidecar that comes to a running pod, or that ran before the pod was one, is listed in `Task.sidecars` only once it is
-healthy. So it causes neither a restart nor an outage.
+A sidecar that is added to a running pod, or that already ran before the services formed a pod, is listed in
+`Task.sidecars` only once it is healthy. So it causes neither a restart nor an outage.
 """
 
 from collections.abc import Iterator
@@ -27,7 +27,9 @@ from orchestrator.core.store.task_table import slot_key
 
 
 def reconcile_sidecar(view: ServiceView, main: Service) -> Decision:
-    """Replaces the mode, the update and the slot controller of a sidecar service."""
+    """Creates, restarts and stops a sidecar service's tasks, so that each task of `main` has one.
+
+    For a sidecar, this runs instead of the controllers for modes, updates and slots."""
     tasks = view.snapshot.tasks
     alone = {task.id: task for task in tasks.of_service(main.id) if is_live(task) and _is_placed(task)}
     nodes = {task.node_id for task in alone.values()}
@@ -55,7 +57,9 @@ def _is_placed(task: Task) -> bool:
 
 
 def _adopt(task: Task, partner: Task) -> Decision:
-    """Gives a loose sidecar its partner. It may have joined any slot, so it takes the number of the partner's slot."""
+    """Records `partner` as the main task of a sidecar task that has none yet.
+
+    The sidecar may have joined any main task, so it takes that task's slot number."""
     adopted = copy_of(task)
     adopted.partner_id, adopted.slot, adopted.canary = partner.id, partner.slot, partner.canary
     return Decision((Update(adopted),))

@@ -19,7 +19,9 @@ from orchestrator.core.store import Change, Update, copy_of
 
 
 def update_statuses(state: ServiceState, slots: list[Slot]) -> Iterator[Change]:
-    """Lets the statuses of the sidecars follow the update, and resumes a paused one if a user has changed a sidecar."""
+    """Keeps the update statuses of a pod's sidecars in step with the update of its main service.
+
+    Also resumes the main service's paused update if a user has changed a sidecar since."""
     main, sidecars = state.service, [each for each in state.sidecars if not each.waiting]
     if is_paused(main) and any(_has_changed_since(state, each) for each in sidecars):
         resumed = copy_of(main)
@@ -68,7 +70,9 @@ def failed_in_pod(state: ServiceState, service: Service, slot: Slot) -> Task | N
 
 
 def after_pod_failure(state: ServiceView, main: Service, reason: str, *, has_old_spec: bool) -> list[Service]:
-    """Applies `after_failure` to all services of a pod that the update changes. If one cannot roll back, none does."""
+    """Applies the failure action to all services of a pod that the update changes, and returns the changed copies.
+
+    If one service cannot roll back, all of them pause."""
     snapshot, now, ids = state.snapshot, state.now, state.new_id
     sidecars = [each for each in state.sidecars if each.update_status.state in IN_PROGRESS and not each.waiting]
     if not sidecars:

@@ -1,12 +1,13 @@
-"""Begins the moves that no user asks for by name. Pure.
+"""Begins the moves of volumes that follow from drains, constraints and full nodes, not from a user's command. Pure.
 
 * A drained node that is up loses every volume that may move (`volumes.departures`), whenever a target has room for its tasks.
-* A task that waits for its data gets it, if its constraints exclude the node or its volumes are on several nodes. But no other
-  slot may use that data. A directory of the host never moves, so the volumes of its slot come to it.
+* A task's volumes move if its constraints exclude their node, or if they are on several nodes. But no other slot may
+  use that data. A directory of the host never moves, so the volumes of its slot come to it.
 * A task whose node has no room takes its volumes to one that has, if they have no files, as after `volume promote --empty`.
 
-The volumes of tasks all begin at once, so that their targets keep room for them. The node itself limits how many it sends at
-a time. Idle volumes take turns.
+The volumes that tasks use all begin to move at once, so that their targets keep room for them. The node itself limits
+how many it sends at a time. Volumes that no task needs are queued, and only MAX_IDLE_MOVES groups of them move at a
+time.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -50,7 +51,9 @@ STEP = "the controller of drains"
 
 
 def concerns_moves(change: ObjectChange, *, is_blocked: bool) -> bool:
-    """Whether a change may begin or end a move. `is_blocked`: in the last round, a volume should have moved and could not."""
+    """Whether a change in the store may begin or end the move of a volume.
+
+    `is_blocked` says that in the last round, a volume should have moved and could not."""
     old, new = change.old, change.new
     if change.kind is kinds.TASK:
         if isinstance(new, Task) and new.status.cause == TASK_CAUSE_AWAITS_DATA and is_live(new):
@@ -77,7 +80,9 @@ def _constraints(obj: object) -> list[str]:
 
 
 def is_kept_from_data(snapshot: Snapshot, task: Task) -> bool:
-    """Whether a task without a node may need a move. A quick check, because a round may have thousands of such tasks."""
+    """Whether a task without a node may need its volumes moved before it can start.
+
+    This is a quick check, because a round may have thousands of such tasks."""
     pod = pod_of_task(snapshot, task) if task.slot and not task.node_id and is_live(task) else None
     if pod is None:
         return False
@@ -97,7 +102,9 @@ def is_kept_from_data(snapshot: Snapshot, task: Task) -> bool:
 
 @dataclass
 class Evictions:
-    """One round. `snapshot` follows the changes."""
+    """Begins the automatic moves of volumes for one round.
+
+    `decide` collects them in `changes`, and applies each to `snapshot`."""
 
     snapshot: Snapshot
     now: float
@@ -143,7 +150,10 @@ class Evictions:
                 self._begin(group, min(roomy, key=lambda each: each.id, default=None))
 
     def _drain(self, node: Node) -> None:
-        """Volumes that no service mounts are looked at only when it is their turn, because a node may have hundreds."""
+        """Begins to move the volumes off a drained node.
+
+        Volumes that no service mounts are examined only when the queue reaches them, because a node may have
+        hundreds."""
         left = {used.name for used in node.description.used_volumes if used.left_behind}
         gone = {name for name in left if _has_home_elsewhere(self.snapshot, name, node)}
         names = [name for name in names_on(self.snapshot, self._users, node) if name not in gone]
@@ -156,7 +166,10 @@ class Evictions:
             room = self._drain_volumes(node, next_ones, room)
 
     def _drain_volumes(self, node: Node, names: Sequence[str], room: int) -> int:
-        """`room`: how many idle groups may begin to move. Returns what is left of that."""
+        """Begins to move these volumes off a drained node.
+
+        `room` is how many groups of volumes that no task needs may still begin to move. Returns what is left of that
+        number."""
         waiting = []
         for group, causes in drained_groups(self.snapshot, self._users, node, names):
             moves = [move_of(self.snapshot, name, node) for name in group.names]
@@ -198,9 +211,9 @@ class Evictions:
         return any(move_of(self.snapshot, name, group.node) for name in group.names)
 
     def _gather(self, groups: Sequence[Group], staying: Sequence[Node], allowed: Collection[str]) -> None:
-        """Moves the groups to one node, which is one of their own if that is `allowed`.
+        """Moves the groups of volumes to one node. It prefers an `allowed` node that already has one of them.
 
-        The nodes in `staying` have data that cannot move, so they must all be that node."""
+        The nodes in `staying` have data that cannot move. Unless each of them is the chosen node, nothing moves."""
         anchor = next((node for node in (*staying, *(group.node for group in groups)) if node.id in allowed), None)
         if any(node is not anchor for node in staying):
             self.is_blocked = True
@@ -254,6 +267,6 @@ def _if_all_ready(snapshot: Snapshot, node_ids: Collection[str]) -> list[Node]:
 
 
 def _is_free(group: Group, owner: Owner) -> bool:
-    """Whether the group may move, and no other slot uses it."""
+    """Whether the group of volumes may move, and no slot other than `owner` uses it."""
     others = (user for user in group.users if user.owner != owner and user.is_kept and user.node_id)
     return not any(each.cause for each in group.members) and not any(others)

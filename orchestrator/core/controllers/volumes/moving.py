@@ -1,11 +1,13 @@
 """Carries out the move of a volume. Pure.
 
-`next_node_id` names the new primary, which gets a copy while the tasks run. When it has a recent copy, and the old primary
-has compared that with the volume, `leaving_since` stops the tasks. The old primary sends the rest, and the new one reports a
-complete copy (`settled`). Then it becomes the primary. If anything fails before that, the old primary stays, and the tasks
-start there again. A move does not wait for the comparison while the old primary is unfit or shuts down. It outlasts a short
-silence of either node. Slow services stop before the others (`stopping`). While the tasks stop, the lease is still renewed
-(`keeps_lease`), unless the old primary is lost or unfit. Just before they stop, the target must still have room for them.
+A volume's *primary* is the node whose contents are in use. `next_node_id` names the new primary, which gets a copy
+while the tasks run. When it has a recent copy, and the old primary has compared that with the volume, `leaving_since`
+stops the tasks. The old primary sends the rest, and the new one reports a complete copy (`settled`). Then it becomes
+the primary. If anything fails before that, the old primary stays, and the tasks start there again. A move does not wait
+for the comparison while the old primary is unfit or shuts down. It survives if either node misses its heartbeats for a
+short time. Slow services stop before the others (`stopping`). While the tasks stop, the lease is still renewed
+(`keeps_lease`), unless the old primary is lost or unfit. Just before they stop, the target must still have room for
+them.
 """
 
 from collections.abc import Iterator, Sequence
@@ -45,7 +47,8 @@ HOLD_CHECK_INTERVAL = 2.0  # seconds; changes of tasks do not trigger a look at 
 
 
 def awaits_target(snapshot: Snapshot, volume: Volume, node: Node, now: float) -> float | None:
-    """Until when a move waits for its silent target. None if it does not."""
+    """The wall-clock time until which a move waits for a target node that sends no heartbeats. None if it does not
+    wait."""
     primary, target = volume.home, snapshot.nodes.get(volume.home.next_node_id)
     if node.description.shutting_down or primary.conflict:
         return None
@@ -53,7 +56,8 @@ def awaits_target(snapshot: Snapshot, volume: Volume, node: Node, now: float) ->
 
 
 def give_up_crowded_moves(snapshot: Snapshot) -> list[Change]:
-    """Gives up the moves that are about to stop their tasks, if their targets have filled up since they began."""
+    """Cancels the moves of volumes that are about to stop their tasks, if the target nodes no longer have room for
+    them."""
     due: dict[tuple[str, str], list[str]] = {}
     for volume in snapshot.volumes:
         home = volume.home
@@ -75,7 +79,10 @@ def give_up_crowded_moves(snapshot: Snapshot) -> list[Change]:
 
 
 def continue_move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: float) -> float | None:
-    """Takes the next step of a move from `node`, or gives it up. Returns when to decide again."""
+    """Takes the next step of the volume's move from `node`, or cancels the move. Changes `volume`.
+
+    Returns the wall-clock time at which to decide again. `waited` is the seconds since the volume began to leave
+    `node`."""
     primary = volume.home
     target = snapshot.nodes.get(primary.next_node_id)
     if target is None or _is_pointless(snapshot, volume, node, target):
@@ -106,7 +113,7 @@ def continue_move(snapshot: Snapshot, volume: Volume, node: Node, now: float, wa
 
 
 def _is_pointless(snapshot: Snapshot, volume: Volume, node: Node, target: Node) -> bool:
-    """Whether a move has lost its reason, or could not end well."""
+    """Whether a move must be cancelled: its drain has ended, the volume has a conflict, or the target is unsuitable."""
     if volume.home.conflict or (volume.home.for_drain and node.spec.availability != AVAILABILITY_DRAIN):
         return True
     is_suitable = can_receive(target) and _is_allowed(snapshot, volume, target)
@@ -130,8 +137,9 @@ def _take_labels(volume: Volume, node: Node) -> None:
 
 
 def _is_held(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: float) -> bool:
-    """Whether the tasks of these volumes must keep serving for now: in a drain, in an update of their constraints, or as
-    members of a quorum."""
+    """Whether the tasks of these volumes must keep serving for now, because other slots are out of service.
+
+    This applies in a drain, when constraints exclude the node, and to members of a quorum. Other moves do not wait."""
     is_drain = node.spec.availability == AVAILABILITY_DRAIN
     is_evicted = is_drain or not all(_is_allowed(snapshot, volume, node) for volume in volumes)
     return any(
@@ -152,7 +160,9 @@ def _tasks_with(snapshot: Snapshot, volume: Volume, node_id: str) -> Iterator[Ta
 
 
 def _stop_tasks(snapshot: Snapshot, volume: Volume, node: Node, together: Sequence[Volume], now: float) -> float:
-    """Stops the next services of a volume that is ready to move. With the last ones, it begins to leave."""
+    """Stops the next services that use a volume which is ready to move. Returns when to decide again.
+
+    Services with long grace periods stop first. `leaving_since` is set when the remaining ones can stop together."""
     primary = volume.home
     primary.stopping_first[:] = [] if _is_emergency(node) else stopping_first(snapshot, [volume, *together])
     if primary.stopping_first:
@@ -163,7 +173,10 @@ def _stop_tasks(snapshot: Snapshot, volume: Volume, node: Node, together: Sequen
 
 
 def may_keep_lease(snapshot: Snapshot, volume: Volume, node: Node | None, waited: float) -> bool:
-    """Whether the volume's tasks stop for a move, as planned, and their grace periods last."""
+    """Whether a moving volume's lease may still be renewed, so that its tasks get their full grace periods to stop.
+
+    This applies only to a planned move of a volume with failover, from a healthy node. `waited` is the seconds since
+    the tasks were told to stop."""
     primary = volume.home
     if node is None or has_lost(node, volume) or node.status.HasField("unfit") or primary.promoted_node_id:
         return False
@@ -172,7 +185,9 @@ def may_keep_lease(snapshot: Snapshot, volume: Volume, node: Node | None, waited
 
 
 def _settle(snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now: float, waited: float) -> float | None:
-    """Finishes a move whose tasks were marked for shutdown, when the target has everything or the timeout expires."""
+    """Finishes a move whose tasks were marked for shutdown, once the target has a complete copy.
+
+    Cancels the move if its timeout expires first. Returns when to decide again."""
     primary, held, problem = volume.home, report_of(target, volume), report_of(node, volume).problem
     if held.HasField("settled") and held.settled == primary.leaving_since:
         set_primary(snapshot, volume, target.id, now)

@@ -58,7 +58,9 @@ VOLUMES_STEP = "the controller of volumes"
 
 @dataclass
 class VolumePrimaries:
-    """The leader's timers for volumes that are leaving their primary node. A new leader starts with an empty one."""
+    """Decides in each round which node holds each volume's current contents, and begins and continues moves.
+
+    It keeps the leader's timers for volumes that are leaving their node. A new leader starts with an empty one."""
 
     max_idle_moves: int = MAX_IDLE_MOVES
     is_blocked: bool = False  # in the last round, a volume should have begun to move and could not
@@ -69,7 +71,9 @@ class VolumePrimaries:
     def step(
         self, snapshot: Snapshot, now: float, steady: float, faults: Faults, new_id: Callable[[], str]
     ) -> Decision:
-        """Decides for all volumes. `now` is the wall-clock time, `steady` the monotonic time, both in seconds."""
+        """Decides the primary node and the copies of each volume, and begins automatic moves.
+
+        `now` is the wall-clock time, `steady` the monotonic time, both in seconds."""
         if awaited_node(snapshot) is not None:
             return Decision()
         before = snapshot
@@ -119,7 +123,9 @@ class VolumePrimaries:
         return Decision(tuple(changes), earliest(wakes))
 
     def meet_new_tasks(self, snapshot: Snapshot, now: float, faults: Faults, new_id: Callable[[], str]) -> list[Change]:
-        """Begins the moves that new tasks need, before the scheduler would advise users to do without the data."""
+        """Begins the moves of volumes that new tasks need.
+
+        This runs before the scheduler, which would otherwise advise users to start the tasks without their data."""
         with faults.guard(VOLUMES_STEP):
             new = (task for task in snapshot.tasks.unplaced() if task.status.state < TASK_STATE_PENDING)
             if any(is_kept_from_data(snapshot, task) for task in new) and awaited_node(snapshot) is None:
@@ -183,9 +189,9 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
 
 
 def _pause_move(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:
-    """Replaces a lost primary node, as `replace_lost` does.
+    """Handles the loss of a volume's primary node (`replace_lost`), and returns when to decide again.
 
-    But a move outlasts a short silence of the old primary, unless a copy takes over meanwhile."""
+    A move in progress survives a short outage of that node, unless a copy takes over meanwhile."""
     primary, source, target = volume.home, volume.home.node_id, volume.home.next_node_id
     ends = gap_ends(node, clock.now) if target and not primary.promoted_node_id else None
     wake_at = replace_lost(snapshot, volume, node, clock)

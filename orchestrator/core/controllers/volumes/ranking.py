@@ -15,10 +15,10 @@ from orchestrator.core.volumes.users import Users
 
 
 def best_target(snapshot: Snapshot, users: Users, group: Group, rooms: Rooms) -> Node | None:
-    """The node to which the group should move, or None if no node may get it.
+    """The node to which a group of volumes should move, or None if no node may get it.
 
-    It prefers the node with the other volumes of these tasks, then one apart from their peers and other replicas, then the one
-    with the newest copy, and then the one with the fewest volumes."""
+    It prefers the node with the other volumes of these tasks, then one apart from the other members of their quorum and
+    their other replicas, then the one with the newest copy, and then the one with the fewest volumes."""
     targets, leaving = Targets(snapshot, users, group, rooms), [(user.service.id, user.slot) for user in group.users]
     if not (able := list(targets.able())):
         return None

@@ -18,9 +18,9 @@ CLEAN_UP = 10.0  # seconds that a stop may take beyond its grace periods
 
 
 def stopping_first(snapshot: Snapshot, volumes: Sequence[Volume]) -> list[str]:
-    """The ids of the services that have to be stopped by now. Empty if all remaining tasks can stop together.
+    """The ids of the services that must stop ahead of the others, because their grace periods are longer.
 
-    The volumes move together, from the same node."""
+    Empty if all remaining tasks can stop together. `volumes` must be moving together, from the same node."""
     turns: dict[str, float] = {}
     for task in _users(snapshot, volumes):
         if not task.partner_id:  # a sidecar stops with its pod
@@ -49,7 +49,7 @@ def _users(snapshot: Snapshot, volumes: Sequence[Volume]) -> Iterator[Task]:
 
 
 def _is_needed(snapshot: Snapshot, task: Task) -> bool:
-    """Whether the task accepts connections, and is a database or undeclared."""
+    """Whether other services may need the task while they stop: it accepts connections, and may be a database."""
     service = snapshot.services.get(task.service_id)
     return service is not None and bool(task.status.open_ports) and may_convert_data(snapshot, service)
 

@@ -37,7 +37,7 @@ def is_assigned(task: types.Task) -> bool:
 
 
 class EndpointPhase(NamedTuple):
-    """What the state of an assigned task means for the mirrors."""
+    """What the state of an assigned task means for its endpoints, and so for DNS and load balancing."""
 
     placed: bool  # it has not ended, so it uses its networks
     starting: bool  # it should run, but does not serve yet
@@ -49,7 +49,11 @@ class EndpointPhase(NamedTuple):
 
 
 def phase_of(task: types.Task, *, node_is_live: bool, node_is_suspect: bool = False) -> EndpointPhase | None:
-    """The phase of a task that names a node. None if it is not assigned yet. A suspect node is unfit or silent."""
+    """Derives the endpoint phase of a task that names a node. Returns None if the task is not assigned yet.
+
+    A node is *suspect* if it is down only because it is unfit (a broken disk or tunnels), or because it sends no
+    heartbeats.
+    """
     status = task.status
     return _phase(status.state, status.health, task.desired_state, node_is_live, node_is_suspect)
 
@@ -81,9 +85,11 @@ def _phase(
 
 
 def awaits_health(phase: EndpointPhase, revision: types.ServiceRevision | None) -> bool:
-    """Whether the task has yet to pass its health check.
+    """Whether the task should run and has yet to pass its health check.
 
-    A check of the spec counts before the container starts, so that its first call works. Only the agent knows an image's."""
+    If the spec has a check, this is true even before the container starts. So the container's first call to its own
+    service works. A check in the image is known only once the agent reports it.
+    """
     is_checked = revision is not None and has_check(revision.spec.task.container.health)
     return phase.starting and (phase.probing or is_checked)
 

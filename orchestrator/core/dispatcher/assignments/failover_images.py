@@ -21,7 +21,7 @@ type _Touched = Mapping[Kind[Any], list[str]]
 
 
 class _Record(NamedTuple):
-    """What was derived for a service whose volumes have copies with `failover`."""
+    """Which nodes must fetch the images of one service in advance, and the serialized message that they get."""
 
     pod: frozenset[str] = frozenset()  # the ids of its services
     copy_nodes: frozenset[str] = frozenset()
@@ -38,10 +38,11 @@ class FailoverNodes:
         self._records: dict[str, _Record] = {}  # by the id of the service
 
     def complete(self, node_id: str) -> list[bytes]:
+        """The serialized `FailoverImages` of all services whose images this node must fetch in advance."""
         return [record.fragment for record in self._records.values() if node_id in record.receivers]
 
     def apply(self, snapshot: Snapshot, touched: _Touched) -> dict[str, Fragments]:
-        """Takes the objects that may have changed. Returns what each node must get."""
+        """Updates the records for the `touched` objects, which may have changed. Returns the changes for each node."""
         service_ids = set(self._follow_volumes(snapshot, touched))
         if self._volumes or self._records:
             service_ids.update(self._touched_services(snapshot, touched))

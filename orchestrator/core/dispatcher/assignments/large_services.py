@@ -32,7 +32,7 @@ class Threshold(NamedTuple):
         return cls()
 
     def large_size(self, snapshot: Snapshot, group: NetworkGroup) -> int:
-        """The number of tasks if the service is large, or else 0.
+        """The number of tasks if the service is so large that nodes get only samples of its endpoints, or else 0.
 
         A large service stays large down to half of the threshold, so that updates do not switch it back and forth.
         """
@@ -48,7 +48,10 @@ class Threshold(NamedTuple):
 
 
 def _planned_tasks(snapshot: Snapshot, service_id: str) -> int:
-    """The number of tasks that the spec shows, or else 0. So most large services are large from their first task."""
+    """The number of tasks that the service's spec asks for, or 0 if the spec does not say.
+
+    With this number, most large services are treated as large from their first task on.
+    """
     service = snapshot.services.get(service_id)
     if service is None:
         return 0

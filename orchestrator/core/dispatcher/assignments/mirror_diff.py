@@ -1,4 +1,7 @@
-"""What one batch of store events changes in the mirrors of all nodes. Each session picks its parts. Pure."""
+"""The changes that one batch of store events makes to the assignments (*mirrors*) of all nodes.
+
+Each session picks the parts for its node. Pure.
+"""
 
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -10,7 +13,7 @@ from orchestrator.core.dispatcher.assignments.wire import Fragments
 
 @dataclass
 class MirrorDiff:
-    """The changes between the mirrors at an earlier index and those at `index`."""
+    """How the assignments of all nodes changed between an earlier store index and `index`."""
 
     index: int
     networks: dict[str, Fragments] = field(default_factory=dict)  # network → its changes
@@ -34,7 +37,8 @@ class MirrorDiff:
     def programming(self) -> set[str] | None:
         """The nodes whose endpoint table or proxy may change, and which must acknowledge `index`. None means all nodes.
 
-        Only a session's own manager knows its samples. It acknowledges for the nodes that a change does not reach.
+        Of a large service, a node may hold only a sample of endpoints, which only the manager with its session knows.
+        If a change misses that sample, this manager acknowledges on behalf of the node.
         """
         if self.programs_all:
             return None

@@ -1,4 +1,7 @@
-"""Counts why each node needs each stored object. A node holds an object as long as it has one reason. Pure."""
+"""Counts references to stored objects for each node, such as the tasks on the node that use a secret.
+
+A node holds an object as long as it has at least one reference, which this module calls a *reason*. Pure.
+"""
 
 from collections.abc import Collection, Iterable, Iterator
 
@@ -8,6 +11,8 @@ STEP = "the dispatcher"  # for faults
 
 
 class Needs:
+    """Reference counts of the stored objects that each node needs."""
+
     def __init__(self) -> None:
         self._reasons: dict[str, dict[Key, int]] = {}  # node → object → number of reasons
         self._holders: dict[Key, set[str]] = {}
@@ -22,7 +27,7 @@ class Needs:
         return self._holders.get(key, ())
 
     def add(self, node_id: str, keys: Iterable[Key]) -> None:
-        """Adds one reason for each object."""
+        """Adds one reference from the node to each object."""
         for key in keys:
             reasons = self._reasons.setdefault(node_id, {})
             count = reasons[key] = reasons.get(key, 0) + 1
@@ -31,7 +36,7 @@ class Needs:
                 self._before.setdefault(key, {}).setdefault(node_id, False)
 
     def remove(self, node_id: str, keys: Iterable[Key]) -> None:
-        """Undoes an `add`."""
+        """Removes one reference from the node to each object. The reference must exist."""
         for key in keys:
             reasons = self._reasons[node_id]
             reasons[key] -= 1
@@ -46,7 +51,7 @@ class Needs:
             self._before.setdefault(key, {}).setdefault(node_id, True)
 
     def take(self) -> Iterator[tuple[Key, list[str], list[str]]]:
-        """Each object with the nodes that began and ceased to need it since the last call."""
+        """Returns the changes since the last call, as (object, nodes that now need it, nodes that no longer do)."""
         before, self._before = self._before, {}
         return (self._compare(key, nodes) for key, nodes in before.items())
 

@@ -15,6 +15,8 @@ from orchestrator.core.dispatcher.assignments.wire import Fragments
 
 
 class NetworkGroup:
+    """The endpoints of one service on one network."""
+
     def __init__(self, network_id: str, service_id: str) -> None:
         self.network_id, self.service_id = network_id, service_id
         self.name = f"{network_id}/{service_id}"
@@ -31,7 +33,7 @@ class NetworkGroup:
 
 @dataclass
 class GroupChange:
-    """What one batch did to a group."""
+    """How one batch of store events changed the endpoints of one service on one network."""
 
     was_large: bool
     was_empty: bool
@@ -51,7 +53,7 @@ class Contents:
         self._group_changes: dict[NetworkGroup, GroupChange] = {}
 
     def shared(self, network_id: str) -> SharedSection:
-        """What every node on the network holds."""
+        """The services and endpoints that every node on the network holds: all but the endpoints of large services."""
         return self._shared.get(network_id) or SharedSection(network_id)
 
     def large(self, network_id: str) -> Collection[NetworkGroup]:
@@ -101,7 +103,10 @@ class Contents:
     def take(
         self, large_size: Callable[[NetworkGroup], int]
     ) -> tuple[dict[str, Fragments], dict[NetworkGroup, GroupChange]]:
-        """The changes since the last call: for all nodes of each network, and of the groups that are or were large."""
+        """Ends the batch, and returns two sets of changes since the last call.
+
+        The first is by network, for all nodes on it. The second is for the groups that are or were large.
+        """
         large = {}
         for group, change in self._group_changes.items():
             endpoints = group.endpoints.fragments
@@ -121,7 +126,10 @@ class Contents:
         return changes, large
 
     def _apply_events(self, group: NetworkGroup, change: GroupChange) -> None:
-        """Moves the group out of the shared section, or back. `samples` updates the nodes."""
+        """Moves a group that became large out of its network's shared section, or one that became small back in.
+
+        `samples` sends the resulting changes to the nodes.
+        """
         network_id, endpoints = group.network_id, group.endpoints.fragments
         for key in {**endpoints, **change.fragments}:
             self._store(network_id, key, None if group.large else endpoints.get(key))

@@ -32,7 +32,10 @@ SETTINGS_ID = "proxy"
 
 
 class Proxies:
-    """Writes the secrets that proxy nodes need to `needs`."""
+    """Tracks the proxy nodes, and the routes, certificates, logins and settings that they must hold.
+
+    It registers the secrets of the routes in `needs`, for each proxy node.
+    """
 
     def __init__(self, needs: Needs, faults: Faults) -> None:
         self._guard = partial(faults.guard, STEP)
@@ -53,7 +56,7 @@ class Proxies:
         return self._held.fragments.values() if node_id in self._nodes else ()
 
     def apply(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> dict[str, Fragments]:
-        """Takes the objects that may have changed. Returns what each node must get."""
+        """Updates the state for the `touched` objects, which may have changed. Returns the changes for each node."""
         for service_id in self._touched_services(snapshot, touched):
             with self._guard(kinds.SERVICE, service_id):
                 self._follow_service(snapshot, service_id)
@@ -89,7 +92,10 @@ class Proxies:
         return sent
 
     def _select(self, snapshot: Snapshot, cluster: types.Cluster, node_ids: list[str]) -> dict[str, bool]:
-        """Whether each node is a proxy node, for those at which that may have changed."""
+        """Maps node ids to whether the node is a proxy node now.
+
+        The result covers `node_ids`, or all nodes if the swarm's choice of proxies has changed.
+        """
         if (selection := (cluster.spec.proxy, cluster.named_proxies)) != self._selection:
             self._selection, node_ids = selection, [*node_ids, *snapshot.nodes.ids()]
         is_selected = dict.fromkeys(node_ids, False)
@@ -152,7 +158,7 @@ def proxied_service(snapshot: Snapshot, service: types.Service) -> RoutedService
 
 
 def _touched_sessions(snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Iterable[str]:
-    """The sessions that changed, or whose rights may have."""
+    """The ids of the users' login sessions that changed, or whose rights may have changed."""
     yield from touched.get(kinds.CREDENTIAL, ())
     if kinds.USER in touched or kinds.PROVIDER in touched:
         yield from (session.id for session in snapshot.table(kinds.CREDENTIAL) if session.site_cookies)

@@ -1,4 +1,6 @@
-"""Decides what each session of this manager gets of the large groups of endpoints (`networks`).
+"""Decides which endpoints of large services each session of this manager gets.
+
+A *group* is the endpoints of one service on one network (see `networks`). A *reader* is an agent's session.
 
 A session gets the whole group if its agent wants it. Otherwise it gets a *sample*: its node's
 own endpoints and a few random serving ones of other nodes. So virtual IPs and published ports work before the agent
@@ -30,7 +32,10 @@ GROWTH = 4  # factor by which the number of serving tasks grows before all sampl
 
 @dataclass(eq=False)
 class SampleReader:
-    """One session. `wanted` names the groups that it gets whole."""
+    """An agent's session, as a receiver of large services' endpoints.
+
+    The session gets all endpoints of the groups in `wanted`, and only a sample of the other groups.
+    """
 
     node_id: str
     wanted: set[str] = field(default_factory=set)
@@ -44,14 +49,17 @@ Sent = defaultdict[SampleReader, Fragments]
 
 @dataclass
 class Moves:
-    """The nodes that came to each network and left it in one batch."""
+    """The nodes that joined and left each network in one batch of store events."""
 
     joined: dict[str, list[str]] = field(default_factory=dict)
     left: dict[str, list[str]] = field(default_factory=dict)
 
 
 class _Audience:
-    """The readers of one group. The methods return what the reader must get, or add it to `sent`."""
+    """Tracks which sessions hold all endpoints of one large service on one network, and which hold a sample.
+
+    The methods return the changes that a session must get, or add them to `sent`.
+    """
 
     def __init__(self, group: NetworkGroup, rng: random.Random) -> None:
         self.group = group
@@ -66,7 +74,7 @@ class _Audience:
         self._draw_again_if_grown(defaultdict(dict))
 
     def notice(self, reader: SampleReader) -> Fragments:
-        """Notifies the agent that the service is large, and whether it has all endpoints."""
+        """Builds the message that tells an agent that the service is large, and whether the agent has all endpoints."""
         group = self.group
         large = dispatcher.LargeService(
             network_id=group.network_id, service_id=group.service_id, whole=reader in self.whole
@@ -74,6 +82,7 @@ class _Audience:
         return {self._key: wire.changed(dispatcher.AssignedObject(large_service=large))}
 
     def admit(self, reader: SampleReader) -> Fragments:
+        """Registers a session, and returns its first endpoints: all if it wants them, or else a sample."""
         endpoints = self.group.endpoints.fragments
         if reader.wants(self.group):
             self.whole.add(reader)
@@ -89,7 +98,7 @@ class _Audience:
             self._holders[key].remove(reader)
 
     def dismiss(self, reader: SampleReader, change: GroupChange | None) -> Fragments:
-        """Removes all that the reader held before `change`."""
+        """Forgets a session, and returns the removals of all endpoints that it held before `change`."""
         changed = change.nodes if change is not None else {}
         if reader in self.whole:
             held = [*self.group.endpoints.fragments, *changed]
@@ -100,7 +109,10 @@ class _Audience:
         return {key: wire.removed(key) for key in (*held, self._key)}
 
     def follow(self, change: GroupChange, readers: Mapping[str, list[SampleReader]], sent: Sent) -> None:
-        """Adds to `sent` what each reader must get for a change of the group. `readers` has the readers of each node."""
+        """Adds to `sent` the updates that each session needs after the service's endpoints changed.
+
+        `readers` has the sessions of each node.
+        """
         self._candidates = None
         for key, fragment in change.fragments.items():
             for reader in readers.get(change.nodes[key], ()):
@@ -149,7 +161,10 @@ class _Audience:
 
 
 class Samples:
-    """Decides what each reader gets of the large groups. A reader takes part from its complete set until `forget`."""
+    """Decides which endpoints of large services each session (*reader*) gets.
+
+    A session gets updates from its call of `complete` until `forget`.
+    """
 
     def __init__(self, contents: Contents, rng: random.Random) -> None:
         self._contents = contents
@@ -158,7 +173,10 @@ class Samples:
         self._audiences: dict[str, _Audience] = {}  # by the name of the group
 
     def complete(self, reader: SampleReader, network_ids: Iterable[str], held: Digests) -> list[bytes]:
-        """The large groups of these networks as part of a complete set."""
+        """Registers a session, and returns the endpoints of large services that it gets on these networks.
+
+        `held` has the digests of what its agent holds already.
+        """
         self.forget(reader)
         self._readers.setdefault(reader.node_id, []).append(reader)
         fragments: list[bytes] = []
@@ -181,9 +199,10 @@ class Samples:
                 audience.forget(reader)
 
     def want(self, reader: SampleReader, names: set[str]) -> Fragments:
-        """Returns the groups that the reader wants now. It loses the others at their next change.
+        """Records the large services whose endpoints the session wants in full, and returns the newly wanted endpoints.
 
-        Groups of networks that its node is not on are ignored.
+        A service that is no longer wanted shrinks to a sample at its next change. Names on networks that the session's
+        node is not on are ignored.
         """
         reader.wanted = names
         fragments: Fragments = {}
@@ -197,7 +216,10 @@ class Samples:
     def follow(
         self, changes: Mapping[NetworkGroup, GroupChange], moves: Moves, nodes_on: Callable[[str], Collection[str]]
     ) -> dict[SampleReader, Fragments]:
-        """What each reader must get for one batch. `nodes_on` returns the nodes of a network after the batch."""
+        """Returns the updates for each session after one batch of store events.
+
+        `nodes_on` returns the nodes of a network after the batch.
+        """
         sent: Sent = defaultdict(dict)
         moved = chain.from_iterable(map(self._contents.large, {**moves.joined, **moves.left}))
         for group in dict.fromkeys((*changes, *moved)):
@@ -221,9 +243,10 @@ class Samples:
         return {reader: fragments for reader, fragments in sent.items() if fragments}
 
     def _begin(self, audience: _Audience, node_ids: Iterable[str], sent: Sent) -> None:
-        """Adds the readers on these nodes to a group that has grown large.
+        """Lets the sessions of these nodes keep all endpoints of a service that has just become large.
 
-        The nodes may be using it, so they keep all of it until their agents have checked."""
+        The nodes may be using the service, so their agents must first check whether a sample is enough.
+        """
         for reader in self._on(node_ids):
             reader.wanted.add(audience.group.name)
             audience.whole.add(reader)

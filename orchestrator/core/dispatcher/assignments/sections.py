@@ -1,4 +1,7 @@
-"""Objects that many nodes hold (`assignment_digests`). All sessions share their digest and their compressed form. Pure."""
+"""Sets of serialized objects that many nodes hold, called *sections*.
+
+All sessions share a section's compressed form and its digest (see `assignment_digests`). Pure.
+"""
 
 from collections.abc import Iterable, Mapping
 
@@ -33,7 +36,10 @@ class SharedSection:
         return fragment
 
     def complete(self, held: Digests) -> Iterable[bytes]:
-        """The section as part of a complete set."""
+        """The section's serialized objects, for an agent that gets all its assignments anew.
+
+        If the agent's digest in `held` is current, the result only tells the agent to keep the section.
+        """
         if self.name in held:
             self._digest = self._digest or digest(self.fragments.values())
             if held[self.name] == self._digest:

@@ -1,7 +1,7 @@
 """Follows the assigned tasks: what their nodes need for them, their endpoints, and the updates for their agents.
 
 Each task has a small record of what it added to the mirrors, so that a change can undo this. Most status reports
-change nothing that its agent gets, nor its phase, and cost nothing more. Pure.
+change neither the task's phase nor anything that its agent gets, so they cause no further work. Pure.
 
 The last task serves until it exits. Without another task, taking it out of the load balancing early would only refuse
 connections that it could still serve. If that task ignores its stop signal, the outage would include the whole grace
@@ -31,7 +31,7 @@ from orchestrator.core.store.task_table import TaskTable
 
 @acyclic
 class _Uses(NamedTuple):
-    """What a task uses. Equal tasks share one object."""
+    """The stored objects and the networks that a task uses. Tasks that use the same ones share one instance."""
 
     service_id: str
     needs: tuple[Key, ...]
@@ -57,7 +57,10 @@ class _Tally:
 
 
 class TaskRecords:
-    """Writes the needs and endpoints of tasks to `needs` and `contents`."""
+    """Tracks the assigned tasks.
+
+    It registers the objects that they use in `needs`, and their endpoints in `contents`.
+    """
 
     def __init__(self, needs: Needs, contents: Contents, ingress_id: str, faults: Faults) -> None:
         self._faults = faults
@@ -82,7 +85,7 @@ class TaskRecords:
     def apply(
         self, snapshot: Snapshot, task_ids: Iterable[str], node_ids: Iterable[str], diff: MirrorDiff | None
     ) -> None:
-        """Takes the tasks and nodes that may have changed. Adds the updates for their agents to `diff`."""
+        """Updates the records for these tasks and nodes, which may have changed. Adds the agents' updates to `diff`."""
         tasks = snapshot.tasks
         self._again = {fault.id for fault in self._faults.found if fault.kind is kinds.TASK}
         for node_id in node_ids:
@@ -106,7 +109,10 @@ class TaskRecords:
             diff.begin_serving = {key: id_ for key, id_ in diff.begin_serving.items() if self._tallies[id_].starting}
 
     def _settle(self, snapshot: Snapshot) -> None:
-        """Decides whether leaving tasks serve on. This depends on all other tasks of their service."""
+        """Decides whether the tasks that are stopping, or on a suspect node, keep getting connections.
+
+        They do if no other task of their service serves and another one is on its way.
+        """
         for service_id, tally in self._counted.items():
             serve_on = tally.coming > 0 and tally.serving == 0
             if (serve_on, tally.starting > 0) != (tally.serve_on, tally.is_starting):
@@ -230,7 +236,7 @@ def _is_suspect(node: types.Node | None) -> bool:
 
 
 def _for_tasks(node: types.Node | None) -> object:
-    """All that the records and endpoints of tasks take from their node. Most of its reports change none of it."""
+    """The facts about a node that affect the endpoints of its tasks. Most reports of a node change none of them."""
     placeholders = node and values_of(types.Task(), types.ServiceSpec(), node.description)
     return _is_live(node), _is_suspect(node), node is not None and is_silent(node), placeholders
 

@@ -56,7 +56,10 @@ from orchestrator.core.store.faults import STRICT, Faults
 
 
 class Mirrors:
-    """The mirrors of all nodes at one snapshot."""
+    """The assignments of all nodes at one snapshot.
+
+    A node's *mirror* is the set of objects that its agent must hold.
+    """
 
     def __init__(
         self, snapshot: Snapshot, threshold: Threshold | None = None, seed: str = "", faults: Faults = STRICT
@@ -145,9 +148,10 @@ class Mirrors:
     # ----------------------------------------------------------------------------------------- queries of a session
 
     def complete(self, node_id: str, held: Digests | None = None, reader: SampleReader | None = None) -> list[bytes]:
-        """All fragments of the node's mirror. `held` are the sections that its agent has.
+        """All assignments of the node, serialized. `held` has the digests of the sections that its agent has already.
 
-        Only a `reader` gets endpoints of large services. Later diffs have its changes, until `samples` forgets it.
+        The endpoints of large services are included only if a `reader` is given. Later diffs then have that reader's
+        changes, until `samples` forgets it.
         """
         network_ids, held = sorted(self.networks_of(node_id)), held or {}
         fragments = self.samples.complete(reader, network_ids, held) if reader is not None else []
@@ -176,7 +180,7 @@ class Mirrors:
 
     @property
     def stopping_nodes(self) -> Collection[str]:
-        """The nodes that have a stopping task. Their agents wait for the watermark."""
+        """The nodes that have a stopping task. Their agents wait until all live nodes have withdrawn its endpoints."""
         return self._tasks.stopping_nodes
 
     def is_stopping(self, node_id: str) -> bool:
@@ -321,7 +325,10 @@ class Mirrors:
         return moves
 
     def _content(self, key: Key) -> Fragments:
-        """The object itself and, for a network, its endpoints and services. Only few services have registry credentials."""
+        """The serialized object and, for a network, its endpoints and services.
+
+        The result is empty for registry credentials that do not exist, because most services have none.
+        """
         if key[0] is kinds.SERVICE_LOGINS and self.snapshot.get(*key) is None:
             return {}
         content = {wire_key(key): fragment_of(self.snapshot, key)}

@@ -27,7 +27,10 @@ class VolumeLocations:
     def observe(
         self, snapshot: Snapshot, volume_ids: Iterable[str], node_ids: Iterable[str]
     ) -> Mapping[str, tuple[frozenset[str], frozenset[str]]]:
-        """Takes changed volumes and nodes. Returns the nodes of each volume before and after, if they differ."""
+        """Updates the locations for these changed volumes and nodes.
+
+        Returns the (old nodes, new nodes) of each volume whose nodes have changed.
+        """
         volumes = set(volume_ids)
         for node_id in node_ids:
             for name in self._observe_node(snapshot.nodes.get(node_id), node_id):

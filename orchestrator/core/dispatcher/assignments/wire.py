@@ -79,17 +79,17 @@ def changed(object_: dispatcher.AssignedObject) -> bytes:
 
 
 def changed_other(message: Message, *, memory_only: bool) -> bytes:
-    """Like `changed`, for a type that has no field of its own."""
+    """Serializes a new or changed object whose type has no field of its own in `AssignedObject`."""
     return changed(dispatcher.AssignedObject(other=packed_any(message), memory_only=memory_only))
 
 
 def changed_task(task: types.Task) -> bytes:
-    """Like `changed`, but avoids a copy of the task."""
+    """Serializes a new or changed task, without the copy that an `AssignedObject` would need."""
     return _field(_CHANGE_TAG, _field(_TASK_TAG, task.SerializeToString()))
 
 
 def changed_mesh(cluster: types.Cluster | None) -> bytes | None:
-    """The part of the mesh that agents need. None if the swarm has no mesh."""
+    """Serializes the settings of the WireGuard mesh that agents need. Returns None if the swarm has no mesh."""
     if cluster is None or not cluster.HasField("mesh"):
         return None
     whole = cluster.mesh
@@ -98,13 +98,13 @@ def changed_mesh(cluster: types.Cluster | None) -> bytes | None:
 
 
 def changed_endpoint(endpoint: dispatcher.Endpoint) -> bytes:
-    """Like `changed`, but avoids a copy of the endpoint."""
+    """Serializes a new or changed endpoint, without the copy that an `AssignedObject` would need."""
     return _field(_CHANGE_TAG, _field(_ENDPOINT_TAG, endpoint.SerializeToString()))
 
 
 @lru_cache(maxsize=1024)
 def kept(section: str) -> bytes:
-    """The fragment for a section that the node holds already."""
+    """The fragment that tells a node to keep a section (a named set of objects) that it holds already."""
     return _field(_KEPT_TAG, section.encode())
 
 

@@ -1,13 +1,17 @@
-"""The one verdict on nodes that send heartbeats, but whose disk takes no synced write or whose tunnels carry no TCP.
+"""Decides which nodes are *unfit*: they send heartbeats, but their disk or their tunnels do not work.
 
-An unfit node counts as down (`nodes`), so the scheduler, endpoints and leases need no rules of their own. Its proxy fails the
-health path, which floating addresses, DNS records and outer load balancers follow.
+A disk is broken if it takes no synced write, and tunnels are broken if they carry no TCP.
 
-Agents report only their own faults, so a node can get no other one out of service. A report may be stale, and a neighbour that
-does not answer may only lack CPU time. So it must outlast a few rounds of heartbeats, from the node and from two such
-neighbours. The busier the hosts are, the longer that takes.
+The leader marks an unfit node as down (`nodes`), so the scheduler, endpoints and leases need no rules of their own. The
+node's proxy then fails its health path, which floating addresses, DNS records and outer load balancers check. An unfit
+node is *spared*, and stays in service, if it is a proxy and no proxy is fit, or if too many nodes have faults.
 
-Pure. Verdicts are in the store, and a new leader only begins the counts again.
+Agents report only their own faults, so a node cannot take another one out of service. A report may be stale, and a
+neighbour that does not answer may only lack CPU time. So a fault must last for a few rounds of heartbeats. A round
+needs a heartbeat from the node and, for a fault of tunnels, from two neighbours that it cannot reach. The busier the
+hosts are, the longer that takes.
+
+Pure. The verdicts are in the store, so a new leader only has to count the rounds again.
 """
 
 import math
@@ -63,7 +67,10 @@ class Fitness:
         return [node.id for node in self._concerned[:MAX_JUDGED] if is_out_of_service(node)]
 
     def step(self, snapshot: Snapshot, now: float, steady: float) -> dict[str, Unfitness | None]:
-        """The verdicts that differ from the store's, by node id. None means that the node is fit again."""
+        """Judges the nodes, and returns the verdicts that differ from the stored ones, by node id.
+
+        None means that the node is fit again.
+        """
         self._follow(snapshot)
         changed: dict[str, Unfitness | None] = {}
         for node in self._concerned[:MAX_JUDGED]:
@@ -105,6 +112,7 @@ class Fitness:
         return Unfitness(fault=fault, since=timestamp(now)) if suspicion.rounds >= ROUNDS else None
 
     def _lasting(self, node: Node, now: float, steady: float) -> Unfitness | None:
+        """The verdict on a node that is already unfit. None once the node has been free of faults for long enough."""
         old = node.status.unfit
         if node.description.HasField("fault"):
             return Unfitness(fault=node.description.fault, since=old.since)
@@ -152,7 +160,11 @@ def _can_take_clients(proxy: Node) -> bool:
 
 
 def _witnesses(snapshot: Snapshot, node: Node, now: float) -> Sequence[Node]:
-    """The silent neighbours that should have answered. Tunnels get time after a node's return, and after encryption changed."""
+    """The neighbours that the node cannot reach, although their tunnels to it should work.
+
+    A tunnel need not work within SETTLED seconds of a node's return, or of a change of the ingress network's
+    encryption.
+    """
     ingress = snapshot.networks.ingress()
     if ingress is None or now < seconds_of(ingress.meta.updated_at) + SETTLED:
         return ()

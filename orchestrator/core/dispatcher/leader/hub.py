@@ -69,7 +69,10 @@ class RelayedManager(Protocol):
 
 
 class LeaderSide:
-    """The leader's `Uplink`. It also receives the reports that followers relay."""
+    """The part of the dispatcher that runs on the leader, and writes node states and task statuses to the store.
+
+    It receives the reports of this manager's sessions as their `Uplink`, and the reports that followers relay.
+    """
 
     def __init__(
         self, hub: Dispatcher, transactions: Transactions, slow_nodes: SlowNodes, *, previous_leader: str = ""
@@ -189,13 +192,14 @@ class LeaderSide:
     def refused(self, node_id: str, version: str, feature_level: int) -> None:
         """Records the version of an agent that is too old, unless another host has the node's session.
 
-        The node counts as silent, like one that is cut off: its containers may still run, and its leases expire."""
+        The leader treats the node like one that is cut off: its containers may still run, and its leases expire.
+        """
         if self._registry.holder(node_id) is None:
             self._liveness.refused(node_id)
             self._intend(node_id, Refused(version, feature_level))
 
     def unregister_session(self, node_id: str, session_id: str) -> None:
-        """Records that a session has ended. The node still counts as alive until it has been silent for too long."""
+        """Records that a session has ended. The node is not declared down until it has been silent for too long."""
         if self._registry.end(node_id, session_id):
             self._liveness.disconnected(node_id, self._hub.clock.monotonic())
             self._stirred.beat()
@@ -218,7 +222,10 @@ class LeaderSide:
         self._intend(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT))
 
     def update_description(self, node_id: str, session_id: str, description: types.NodeDescription) -> None:
-        """Queues the changed description of this session's node for the store. Of a node that leaves, only its volumes."""
+        """Queues the changed description of this session's node for the store.
+
+        If the node is leaving the swarm, only the list of its used volumes is stored.
+        """
         holder = self._registry.holder(node_id)
         if holder is None or holder.session_id != session_id:
             return
@@ -230,7 +237,10 @@ class LeaderSide:
             self._descriptions_written[node_id] = self._intents_written
 
     def request_lease(self, node_id: str, session_id: str, request: int, reply: Reply) -> None:
-        """Queues the lease request of this session's node. A host that only has a copy of its state directory gets none."""
+        """Queues a node's request for leases, if it comes from the node's active session.
+
+        So a host that runs a copy of the node's state directory gets no lease.
+        """
         holder = self._registry.holder(node_id)
         if holder is not None and holder.session_id == session_id:
             self._leases.ask(node_id, request, reply)
@@ -301,7 +311,10 @@ class LeaderSide:
                 relay.close()
 
     async def _check_liveness(self) -> None:
-        """Checks the nodes in each tick. While there is nothing to watch, it wakes only for the heartbeats to the followers."""
+        """Checks in each tick which nodes are down or unfit, and sends the leader's heartbeats to the followers.
+
+        While no node is late and nothing is pending, this loop wakes only for those heartbeats.
+        """
         nodes, next_beat = None, 0.0
         while True:
             now = self._hub.clock.monotonic()
@@ -405,15 +418,16 @@ class LeaderSide:
                     self._acknowledge(batch)
 
     async def _wait_for_descriptions(self, batch: StatusBatch) -> None:
-        """Waits until the descriptions are written of the nodes whose tasks have ended in this batch.
+        """If tasks have ended in this batch, waits for the pending write of their nodes' descriptions.
 
-        A description may say why a task failed, such as a dead plugin. The scheduler needs it to place the successor."""
+        A description may say why a task failed, such as a dead plugin. The scheduler needs it to place the replacement.
+        """
         nodes = {node_id for (_, node_id), status in batch.statuses.items() if status.state > types.TASK_STATE_RUNNING}
         for written in set(filter(None, map(self._descriptions_written.get, nodes))):
             await written.wait()
 
     async def _commit(self, changes: Sequence[Change]) -> bool:
-        """Whether all changes were written. Writing a status twice does no harm."""
+        """Writes task statuses to the store, and returns whether all were written. Writing one twice does no harm."""
         try:
             await self._transactions.commit_in_parts(changes)
         except SwarmError as error:

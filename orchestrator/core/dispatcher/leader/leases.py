@@ -23,7 +23,10 @@ type Reply = Callable[[dispatcher.Leases], None]
 
 
 def leased_volumes(snapshot: Snapshot, node_id: str) -> Sequence[str]:
-    """The ids of the volumes that containers of the node may use, if they need a lease for that."""
+    """The ids of the volumes for which the node gets a lease: those with `failover` whose primary node it is.
+
+    A volume that is moving away loses its lease, unless `keeps_lease` is set.
+    """
     return sorted(
         volume.id
         for volume in snapshot.table(kinds.VOLUME)
@@ -34,14 +37,15 @@ def leased_volumes(snapshot: Snapshot, node_id: str) -> Sequence[str]:
 
 
 def leased_tasks(snapshot: Snapshot, node_id: str) -> Sequence[str]:
-    """The ids of the node's tasks that may run, if they need a lease for that."""
+    """The ids of the node's tasks for which it gets a lease, the permission to keep them running."""
     return sorted(task.id for task in snapshot.tasks.on_node(node_id) if gets_lease(snapshot, task))
 
 
 class LeaseGranter:
-    """Handles the nodes' lease requests. Only the newest request of each node counts.
+    """Answers the nodes' lease requests. A node's new request replaces one that still waits.
 
-    `barrier` makes the next read of the store linearizable, within a timeout in seconds. It raises SwarmError."""
+    `barrier` makes the next read of the store linearizable, within a timeout in seconds. It raises SwarmError.
+    """
 
     def __init__(self, barrier: Callable[[float], Awaitable[object]], snapshot: Callable[[], Snapshot]) -> None:
         self._barrier = barrier

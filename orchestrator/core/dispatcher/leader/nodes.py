@@ -1,6 +1,7 @@
 """Collects what the dispatcher wants to write about nodes: ready, down, unfit, too old, or a cloned state directory.
 
-The newest intent for each node wins. It becomes an update only if the store holds something else. Pure.
+An *intent* is one of these pending changes. The newest intent for each node wins.
+It becomes an update only if the store holds something else. Pure.
 """
 
 from collections.abc import Sequence
@@ -45,7 +46,7 @@ class Cloned:
 
 @dataclass(frozen=True)
 class Judged:
-    """The node is unfit, or fit again (None)."""
+    """The leader has decided that the node is unfit (a broken disk or tunnels), or that it is fit again (None)."""
 
     unfit: types.Unfitness | None
 
@@ -62,7 +63,10 @@ NodeIntent = Ready | Down | Cloned | Judged | Refused
 
 
 class NodeIntents:
-    """Pending changes by node: the newer one of READY and DOWN, and separately a clone, a verdict and a refusal."""
+    """The changes of nodes that wait to be written to the store.
+
+    For each node, it keeps the newer one of `Ready` and `Down`, and the newest intent of each other kind.
+    """
 
     def __init__(self) -> None:
         self._states: dict[str, Ready | Down] = {}
@@ -90,7 +94,10 @@ class NodeIntents:
         return taken
 
     def requeue(self, other: NodeIntents) -> None:
-        """Returns intents that could not be written. Newer ones stay. Verdicts and refusals come again by themselves."""
+        """Puts back intents that could not be written, unless a node has newer ones.
+
+        Fitness verdicts and refusals are dropped, because their sources repeat them.
+        """
         self._states = {**other._states, **self._states}
         self._clones = {**other._clones, **self._clones}
 
@@ -174,7 +181,9 @@ def _drop_keys_of_others(node: types.Node, holders: dict[bytes, str]) -> None:
 def _follow_verdict(node: types.Node) -> None:
     """Sets the node's state from the verdict on its fitness.
 
-    An unfit node counts as down unless it is spared. A silent one keeps its verdict for its return."""
+    An unfit node is marked as down, unless the verdict spares it. A node that is down for lack of heartbeats keeps its
+    verdict, which applies again when the node returns.
+    """
     status = node.status
     if is_out_of_service(node):
         status.state, status.cause, status.message = types.NODE_STATE_READY, types.NODE_CAUSE_UNSPECIFIED, ""

@@ -32,7 +32,7 @@ class SessionClaim:
 
 @dataclass(frozen=True)
 class ClaimVerdict:
-    """The decision about a claim. `accepted` says whether the new session becomes the active one.
+    """The decision about a newly announced session. `accepted` says whether it becomes the node's active one.
 
     `loser` is the session that must end with `reason`, or None if no session must end.
     """
@@ -59,7 +59,7 @@ class SessionRegistry:
         return history.holder if history is not None else None
 
     def claim(self, claim: SessionClaim) -> ClaimVerdict:
-        """Decides about a session that began or was announced again."""
+        """Decides whether a session that began, or was announced again, becomes its node's active one."""
         history = self._nodes.setdefault(claim.node_id, _History())
         holder = history.holder
         verdict = self._decide(history, holder, claim)

@@ -22,13 +22,15 @@ class SlowNodes:
 
     @property
     def answering(self) -> list[str]:
-        """The nodes of the last call whose agents have passed a probe."""
+        """The ids of the silent nodes, as last passed to `among`, whose agents have answered a probe."""
         return [node_id for node_id, (at, lives) in self._results.items() if lives and at > -math.inf]
 
     def among(self, silent: Iterable[types.Node], now: float = 0.0, period: float = 1.0) -> set[str]:
-        """The ids of the silent nodes whose agents are alive or restart, as far as we know. Call it repeatedly.
+        """Probes the silent nodes, and returns the ids of those whose agents may still be alive. Call it repeatedly.
 
-        A node that is alive is probed again after `period` seconds, the others at once."""
+        A node is left out only if its last probe failed within FAILURE_TTL, and its agent has announced no restart. A
+        node that answered is probed again after `period` seconds, the others at once.
+        """
         nodes = {node.id: node for node in silent}
         for node_id in self._probes.keys() - nodes.keys():
             self._probes.pop(node_id).close()

@@ -1,12 +1,12 @@
 """Computes the watermark: the store index up to which all live nodes have programmed the endpoint table.
 
 If a task's endpoint was withdrawn at index i, the task gets no new connections once the watermark reaches i. A node
-only acknowledges changes that affect it, and the leader finds these nodes from its own mirrors. A node that has
-acknowledged its last change counts as up to date with the current index.
+only acknowledges changes that affect it, and the leader finds these nodes from its own copy of the assignments. A node
+that has acknowledged its last change does not hold the watermark back.
 
-Stopping tasks wait for the watermark, so it waits for a busy node, and not for a dead one. It passes over a node that is behind
-and has shown no sign of life for 2 s. It also passes over one that has made no progress for 20 s, because that one cannot
-program its networks. These times are counted in ticks, so they stand still while the leader does.
+Stopping tasks wait for the watermark, so it must wait for a busy node, but not for a dead one. It ignores a node that
+is behind and has shown no sign of life for 2 s. It also ignores one that has made no progress for 20 s, because that
+one cannot program its networks. These times are counted in ticks, so they do not advance while the leader is paused.
 
 Pure: the leader passes in changes, acknowledgements, signs of life and ticks.
 """
@@ -35,7 +35,7 @@ class _NodeAcks:
 
 @dataclass
 class AcknowledgementTable:
-    """The progress of each live node that has a session."""
+    """Tracks up to which store index each live node with a session has applied the changes of endpoints."""
 
     _nodes: dict[str, _NodeAcks] = field(default_factory=dict)
     _pending: set[str] = field(default_factory=set)
@@ -44,7 +44,7 @@ class AcknowledgementTable:
 
     @property
     def is_settled(self) -> bool:
-        """Whether each node has acknowledged all that concerns it."""
+        """Whether each node has acknowledged all changes that affect it."""
         return not self._pending
 
     def expect(self, node_id: str, index: int) -> None:
@@ -59,7 +59,10 @@ class AcknowledgementTable:
         self._nodes.pop(node_id, None)
 
     def changed(self, node_ids: Iterable[str], index: int, entries: int = 1) -> None:
-        """Records that these nodes must program a change made in one of the last `entries` up to `index`."""
+        """Records that these nodes must apply a change of endpoints.
+
+        The change is in one of the last `entries` log entries up to `index`.
+        """
         for node_id in node_ids:
             progress = self._nodes.get(node_id)
             if progress is None or progress.acknowledged >= index:  # a follower may be ahead of these mirrors
@@ -81,7 +84,7 @@ class AcknowledgementTable:
             self._hold(node_id)
 
     def heard(self, node_id: str) -> None:
-        """Records a sign of life."""
+        """Records a sign of life from the node, so that the watermark keeps waiting for it."""
         if node_id in self._pending:
             self._release(node_id)
             self._nodes[node_id].silent = 0

@@ -1,4 +1,4 @@
-"""Sends reads to the sessions of this manager, and collects their results.
+"""Sends read-only requests (*reads*) to agents through their sessions with this manager, and collects the results.
 
 An agent responds within `RUNNING_AFTER`, if only to say that the read still runs. So silent agents get a short timeout, even
 if the read may take minutes. Each response of any agent restarts that timeout, because this manager may be the slow one.
@@ -24,7 +24,7 @@ RATE = (5.0, 30.0)  # reads for one node: a second, and the burst. Its results m
 
 @dataclass(eq=False)
 class _Round:
-    """The reads of one command. They are known by the ids that the agents got."""
+    """The pending requests to agents for one command, by the ids that the agents got."""
 
     found: Callable[[ReadResult], None]
     open: dict[int, tuple[AgentSession, int]] = field(default_factory=dict)  # with the id that the caller chose
@@ -49,9 +49,10 @@ class _Round:
 
 
 class LocalReads:
-    """Sends reads to the sessions of this manager, and collects the results.
+    """Sends read-only requests to agents through their sessions with this manager, and collects the results.
 
-    `session_of` returns the session of a node, if this manager has it."""
+    `session_of` returns the session of a node, if this manager has it.
+    """
 
     def __init__(self, session_of: Callable[[str], AgentSession | None], clock: Clock) -> None:
         self._session_of = session_of
@@ -60,7 +61,10 @@ class LocalReads:
         self._rate = RateLimit(*RATE)
 
     async def ask(self, reads: NodeReads, found: Callable[[ReadResult], None]) -> None:
-        """Calls `found` for each read that is done or has timed out. The others get no result."""
+        """Sends the requests, and calls `found` for each one that its agent reports as done or as timed out.
+
+        Other requests get no result, such as those for a node that is silent or has no session here.
+        """
         round_ = _Round(found)
         try:
             await self._send(reads, round_)

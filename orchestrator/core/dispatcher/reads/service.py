@@ -61,7 +61,11 @@ class SessionReads(SessionReadsServicer):
         timeout: float,
         found: Callable[[ReadResult], None],
     ) -> None:
-        """See `orchestrator.api.nodes.reads.AskSessions`."""
+        """Sends each request to its node through the node's session, and calls `found` with each result.
+
+        It does nothing for at most `few` requests: direct connections serve those better. It implements
+        `orchestrator.api.nodes.reads.AskSessions`.
+        """
         if len(requests) <= self.few:
             return
         here: list[NodeReads.Item] = []

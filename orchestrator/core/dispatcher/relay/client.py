@@ -248,7 +248,10 @@ class RelayClient:
                 pass  # a message of a newer version
 
     def _send_alive(self) -> None:
-        """Sends the nodes that were heard, and plans the next heartbeat. `alive` brings that one forward."""
+        """Tells the leader which nodes were heard, and schedules the next heartbeat.
+
+        `alive` may move that heartbeat to an earlier time.
+        """
         self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
         self._heard.clear()
         pause = FOLLOWER_BEAT if self._hub.session_count else aligned(LEADER_BEAT)
@@ -257,10 +260,11 @@ class RelayClient:
         self._beat.set(pause)
 
     async def _repeat_programmed(self) -> None:
-        """Reports all sessions again while the watermark is behind.
+        """Repeats the index that each agent has applied, for as long as the leader's watermark is behind the store.
 
-        The leader may expect a later index of a node than the one that this manager sent it. Indexes that change nothing
-        for a node count as programmed, too."""
+        The leader may expect a later index from a node than the one that this manager sent to the node. So the reported
+        index includes later entries that changed nothing for the node.
+        """
         while True:
             await self._advanced.wait_until(self._is_watermark_behind)
             before = self._hub.catch_up()

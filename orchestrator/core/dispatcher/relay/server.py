@@ -28,7 +28,7 @@ from orchestrator.core.dispatcher.relay.client import MAXIMUM_QUEUE, silence_tim
 
 log = logging.getLogger(__name__)
 
-SILENT_TICKS = 6  # relay intervals without a message, after which a follower counts as silent
+SILENT_TICKS = 6  # relay intervals without a message, after which a follower's nodes get time to find another manager
 
 
 class RelayConnection:
@@ -67,7 +67,7 @@ class RelayConnection:
             self.close()  # the follower opens another stream and gets the current state there
 
     def waiting(self) -> list[dispatcher.RelayDown]:
-        """Takes the messages out of the queue, but not its end."""
+        """Removes and returns the queued messages. The marker that ends the stream stays in the queue."""
         found = [self.queue.get_nowait() for _ in range(self.queue.qsize())]
         if None in found:
             self.close()

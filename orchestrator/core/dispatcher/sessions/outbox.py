@@ -57,11 +57,11 @@ class Outbox:
         self._released.set()
 
     def release(self) -> None:
-        """Lets `next` return all that has been collected."""
+        """Lets `next` return the queued messages. The dispatcher calls this when it is the session's turn to send."""
         self._released.set()
 
     def resynchronise(self) -> None:
-        """Sends the complete mirror next."""
+        """Drops the queued changes, and sends the agent all its assignments instead."""
         self._complete = True
         self._changes, self._size = {}, 0
         self._enqueue(self, True)
@@ -69,7 +69,7 @@ class Outbox:
     def add(
         self, epoch: int, index: int, changes: Fragments, *, urgent: bool = True, same_endpoints: bool = False
     ) -> None:
-        """Adds changes of the mirror up to `index`. Call this in the order of the indexes."""
+        """Queues changes of the agent's assignments up to `index`. Call this in the order of the indexes."""
         if self._complete:
             return  # the complete mirror will include these changes
         self._position = (epoch, index)
@@ -86,9 +86,11 @@ class Outbox:
         self._enqueue(self, urgent)
 
     def watermark(self, index: int, *, urgent: bool = True) -> None:
-        """Queues a watermark, unless the agent needs no further one.
+        """Queues the watermark: the index up to which all live nodes have applied the changes of endpoints.
 
-        The agent waits for the index of a change that it got. So after a watermark for all of them it needs no other."""
+        The agent only waits for the index of a change that it got. So nothing is queued if an earlier watermark covered
+        all its changes.
+        """
         if self._complete or self._sent_watermark < self._position[1]:
             self._watermark = max(self._watermark, index)
             self._enqueue(self, urgent)

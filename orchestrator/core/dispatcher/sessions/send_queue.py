@@ -55,9 +55,10 @@ class SendQueue[K: Hashable]:
             self._bulk.setdefault(session, now)
 
     def throttle(self, now: float) -> None:
-        """Throttles the queue for THROTTLE_TIMEOUT seconds.
+        """Holds back messages that are not urgent for THROTTLE_TIMEOUT seconds.
 
-        Call this for each part of a large deployment. More will follow, so later messages carry more tasks."""
+        Call this for each part of a large deployment. More will follow, so later messages carry more tasks.
+        """
         self._throttled_until = now + THROTTLE_TIMEOUT
 
     def is_throttled(self, now: float) -> bool:
@@ -84,7 +85,7 @@ class SendQueue[K: Hashable]:
         return [self._released.popitem(last=False)[0] for _ in range(min(BATCH, len(self._released)))]
 
     def _bulk_at(self) -> float:
-        """The time from which all bulk messages may leave. There must be one."""
+        """The time from which the messages that are not urgent may be sent. At least one must be queued."""
         oldest = next(iter(self._bulk.values()))
         held_until = min(self._throttled_until, oldest + (len(self._bulk) - BURST) / THROTTLED_RATE)
         return min(max(self._next_bulk, held_until), oldest + MAX_BULK_WAIT)

@@ -19,6 +19,7 @@ MAX_NAME = 200  # characters of a section's name or bytes of its digest; longer 
 
 
 def wanted_of(interest: dispatcher.Interest) -> set[str]:
+    """The names (`NETWORK/SERVICE`) of the large services whose endpoints the agent wants in full."""
     return {name[:MAX_NAME] for name in interest.services[:MAX_WANTED]}
 
 
@@ -57,7 +58,10 @@ class AgentSession:
         self.volumes = report.listed if is_usable else None
 
     def take_result(self, result: dispatcher.ReadResult) -> None:
-        """Passes on a result, unless nobody waits for it. Raises InvalidArgument."""
+        """Passes the agent's result of a read-only request to the caller that waits for it, if any.
+
+        Raises InvalidArgument if the result is too large.
+        """
         if result.ByteSize() > 2 * MAX_RESULT_BYTES:
             raise InvalidArgument(f"the result of a read has at most {MAX_RESULT_BYTES} bytes")
         if take := self.reads.get(result.id):

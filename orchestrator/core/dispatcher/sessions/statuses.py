@@ -106,7 +106,7 @@ class StatusQueue:
             self._sequences[reporter] = max(sequence, self._sequences.get(reporter, 0))
 
     def forget(self, reporter: str) -> None:
-        """Removes a reporter that disconnected. Its statuses stay in the queue."""
+        """Forgets the pending acknowledgement for a session that disconnected. Its statuses stay in the queue."""
         self._sequences.pop(reporter, None)
 
 

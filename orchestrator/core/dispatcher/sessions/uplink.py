@@ -1,4 +1,7 @@
-"""An uplink takes the reports of a manager's sessions. The dispatcher replaces it if the leader changes."""
+"""An *uplink* takes the reports of a manager's sessions to the leader.
+
+On the leader it is `LeaderSide`, on a follower `RelayClient`. The dispatcher replaces it if the leader changes.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -14,7 +17,7 @@ RETRY = 0.5  # seconds to wait after an uplink failed
 
 
 class Uplink(Protocol):
-    """Receives what this manager's sessions report."""
+    """Takes the reports of this manager's sessions to the leader, which may be this manager itself."""
 
     async def run(self) -> None:
         """Passes on the reports until it is cancelled."""
@@ -51,7 +54,10 @@ class Uplink(Protocol):
 async def for_leadership(
     known: Leadership, work: Coroutine[Any, Any, None] | None, current: Callable[[], Leadership], changed: asyncio.Event
 ) -> None:
-    """Runs `work` until the leadership differs from `known`. Raises its error, or returns after a delay if it returns."""
+    """Runs `work` until the leadership differs from `known`, then cancels it.
+
+    If `work` fails first, its error is raised. If it returns first, this function returns after at most RETRY seconds.
+    """
     another = asyncio.create_task(_leadership_change(known, current, changed))
     running = [asyncio.create_task(work)] if work is not None else []
     try:

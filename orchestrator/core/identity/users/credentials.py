@@ -1,7 +1,7 @@
 """Creates, finds and ends credentials: invitations, sessions and tokens. Pure.
 
-A token is the id of its credential, followed by a secret. Each new credential removes those that have become useless,
-except the ones that tell a user's last login and what expired last.
+A token is the id of its credential, followed by a secret. Adding a credential also removes those that have expired or
+ended. Two of each user stay: the newest one, and the one that shows the last login.
 """
 
 import hashlib
@@ -47,7 +47,7 @@ def _hash(token: str) -> bytes:
 
 
 def owner(snapshot: Snapshot, credential: Credential | None, now: float) -> User | None:
-    """The credential's user. None if it has expired, or the user was removed."""
+    """The credential's user. None if the credential has expired, or if the user was removed."""
     if credential is None or seconds_of(credential.expires_at) <= now:
         return None
     return snapshot.table(kinds.USER).get(credential.user_id)
@@ -71,6 +71,9 @@ def valid_credentials(snapshot: Snapshot, now: float) -> list[Credential]:
 
 
 def add(snapshot: Snapshot, new: Credential, now: float) -> list[Change]:
+    """The changes that store a new credential, and remove expired ones.
+
+    If the user would have more than MAX_PER_TYPE of this type, those that expire first are ended."""
     telling = {each.id for _, own in _by_user(snapshot) for each in (_newest(own), max(own, key=_login_time))}
     useless = [
         Remove(kinds.CREDENTIAL, each.id)
@@ -98,7 +101,8 @@ def end_all(snapshot: Snapshot) -> list[Change]:
 def hold(snapshot: Snapshot, session_id: str, now: float) -> Change:
     """A change that rewrites the session as it is.
 
-    It conflicts with a simultaneous `end` of the session, so that no link escapes a revocation. Raises Unauthenticated."""
+    It conflicts with a simultaneous `end` of the session, so a session cannot create a login link while it is being
+    revoked. Raises Unauthenticated."""
     session = snapshot.table(kinds.CREDENTIAL).get(session_id)
     if session is None or not owner(snapshot, session, now):
         raise Unauthenticated(f"your session has ended; {LOG_IN_AGAIN}")
@@ -106,9 +110,9 @@ def hold(snapshot: Snapshot, session_id: str, now: float) -> Change:
 
 
 def after_use(credential: Credential, now: float) -> Credential:
-    """The credential with a later expiry, or a token with its time of use.
+    """The credential as it must be stored after a use. It is the same object if nothing changes.
 
-    It is the same object if the use changes nothing."""
+    A session gets a later expiry. A token gets the time of its use."""
     if credential.type != Credential.TOKEN:
         return extended(credential, now)
     if now < seconds_of(credential.used_at) + USE_PRECISION:
@@ -119,7 +123,9 @@ def after_use(credential: Credential, now: float) -> Credential:
 
 
 def extended(credential: Credential, now: float) -> Credential:
-    """A session after a use. It changes at most once a day."""
+    """The session with its expiry moved to IDLE_TIMEOUT from now, but not beyond its `ends_at`.
+
+    It returns the same object if the expiry would move by less than a day, or if the credential is no session."""
     until = min(now + IDLE_TIMEOUT, seconds_of(credential.ends_at) or float("inf"))
     if credential.type != Credential.SESSION or until < seconds_of(credential.expires_at) + DAY:
         return credential

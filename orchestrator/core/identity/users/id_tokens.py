@@ -62,7 +62,9 @@ def _check_algorithm(token: str, issuer: str) -> None:
 
 
 def _signed_claims(token: str, key_set: dict[str, Any]) -> dict[str, Any] | None:
-    """Tries each key: a token need not name its key, and the set may have keys of unknown types."""
+    """The token's claims, or None if no key of the set verifies its signature.
+
+    It tries each key, because a token need not name its key, and the set may have keys of unknown types."""
     registry = jws.JWSRegistry(algorithms=ALGORITHMS, strict_check_header=False)
     keys = key_set.get("keys")
     if isinstance(keys, list):

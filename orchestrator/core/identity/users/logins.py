@@ -1,6 +1,7 @@
-"""Decides whom a proof logs in, and what the store must record. The claims of tokens are verified already. Pure.
+"""Decides which user a login is for, and what the store must record. Pure.
 
-`token` is always a fresh token, for the session that the login may begin.
+The caller has already verified the claims of OIDC tokens. The argument `token` is always a newly generated token, for
+the session that the login may create.
 """
 
 import hashlib
@@ -37,7 +38,9 @@ class Login(NamedTuple):
 
 
 def by_token(snapshot: Snapshot, shown: str, token: str, now: float) -> Login:
-    """Logs a user in with an invitation, a token or an existing session. Raises Unauthenticated."""
+    """Logs a user in with `shown`: the token of an invitation, of a session, or an API token.
+
+    Raises Unauthenticated."""
     user, credential = credentials.proven_by(snapshot, shown, now)
     if credential.type == Credential.INVITATION:
         session = new_credential(token, user, Credential.SESSION, now + IDLE_TIMEOUT, seconds_of(credential.ends_at))
@@ -49,7 +52,9 @@ def by_token(snapshot: Snapshot, shown: str, token: str, now: float) -> Login:
 
 
 def by_attempt(snapshot: Snapshot, shown: str, attempt: str, now: float) -> Login:
-    """Like `by_token`, but a repeat with the same secret `attempt` gets the same session. Raises Unauthenticated."""
+    """Like `log_in_by_token`, but the client can safely retry: the same secret `attempt` gets the same session.
+
+    Raises Unauthenticated."""
     token = _id_from(["id", shown, attempt]) + _id_from(["secret", shown, attempt])
     is_repeat = token[:ID_LENGTH] in snapshot.table(kinds.CREDENTIAL)
     return by_token(snapshot, token if is_repeat else shown, token, now)
@@ -91,7 +96,10 @@ def _known_user(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) 
 
 
 def update_groups(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -> list[Change]:
-    """A transaction of its own: earlier sessions lose a group even if this login is refused for that reason."""
+    """The change that stores the groups that the provider now reports for a known user.
+
+    Commit it in its own transaction. Earlier sessions then lose a group even if this login is refused for that
+    reason."""
     user, account = _known_user(snapshot, provider, claims), _account(provider, claims)
     if user is None or user.account == account:
         return []
@@ -101,7 +109,7 @@ def update_groups(snapshot: Snapshot, provider: IdentityProvider, claims: Claims
 
 
 def lock_out(snapshot: Snapshot, user: User) -> list[Change]:
-    """Disables the user, takes the rights that no group gives, and ends all sessions and tokens."""
+    """Disables the user, removes the user's own rights, and ends all sessions and tokens. Rights from groups stay."""
     changed = copy_of(user)
     changed.spec.CopyFrom(UserSpec(name=user.spec.name, labels=user.spec.labels, disabled=True))
     own = (each for each in snapshot.table(kinds.CREDENTIAL) if each.user_id == user.id and each.HasField("expires_at"))
@@ -109,7 +117,9 @@ def lock_out(snapshot: Snapshot, user: User) -> list[Change]:
 
 
 def by_provider(snapshot: Snapshot, provider: IdentityProvider, claims: Claims, token: str, now: float) -> Login:
-    """Creates the user at the first login. Raises PermissionDenied if the user would have no rights."""
+    """Logs a user in with the claims of an identity provider, and creates the user at the first login.
+
+    Raises PermissionDenied if the user would have no rights."""
     user = _known_user(snapshot, provider, claims)
     created = []
     if user is None:
@@ -127,7 +137,7 @@ def by_provider(snapshot: Snapshot, provider: IdentityProvider, claims: Claims, 
 
 
 def _why_no_rights(provider: IdentityProvider, claims: Claims) -> str:
-    """Shows users only what the provider said about themselves."""
+    """Explains why a user has no rights. It quotes only the user's own claims, and none of the swarm's settings."""
     claim = groups_claim(provider)
     if claim not in claims:
         return f'has no claim "{claim}", only {some_of([_quoted(name) for name in sorted(claims)], 30)}'
@@ -207,7 +217,8 @@ def _matches(value: Any, pattern: str) -> bool:
 def by_job(snapshot: Snapshot, claims: Claims, token: str, now: float) -> Login:
     """Logs a CI job in with the claims of its OIDC token.
 
-    Raises Unauthenticated. The claims decide the session's id, so they log in only once, whatever their encoding."""
+    Raises Unauthenticated. The session's id is a hash of the claims, so a token works only once, even if it is encoded
+    differently."""
     user, session_id = trusting(snapshot, claims), _id_from(claims)
     if session_id in snapshot.table(kinds.CREDENTIAL):
         raise Unauthenticated("the job's token was used already; request a new one for each login")

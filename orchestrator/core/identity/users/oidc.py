@@ -3,7 +3,7 @@
 Managers keep nothing between the start of a login and its end; the client carries the `ProviderGrant`. The client's secret
 and the provider's tokens never leave the leader. Logins are rare, so each fetches the provider's settings and keys again.
 
-Import it late: its libraries take several MiB.
+Import this module lazily, because its libraries take several MiB.
 """
 
 import asyncio
@@ -124,7 +124,7 @@ class Issuer:
 
 
 async def problem_of(spec: IdentityProviderSpec) -> str:
-    """Why no login can work, as far as the issuer's settings show it. Empty if they are in order."""
+    """Checks the issuer's settings and keys, and says why no login could work. Empty if it finds no problem."""
     try:
         issuer = await Issuer.discover(spec.issuer, spec.ca_pem)
         issuer.endpoint("token_endpoint")
@@ -204,9 +204,10 @@ def _client(spec: IdentityProviderSpec, *, device: bool) -> _Client:
 
 
 def _proofs(client: _Client, methods: object) -> list[tuple[Json, str]]:
-    """The ways in which the client can identify itself, in the order in which to try them: form fields, and `Authorization`.
+    """The ways in which the client can authenticate, in the order in which to try them.
 
-    A provider lists the methods of all its clients, and may accept only one of them from ours."""
+    Each is a pair of form fields and an `Authorization` header. A provider lists the methods of all its clients, and
+    may accept only one of them from ours."""
     named = {"client_id": client.id}
     if not client.secret:
         return [(named, "")]
@@ -246,7 +247,7 @@ def _refusal(issuer: Issuer, spec: IdentityProviderSpec, response: Json) -> Swar
 
 
 def _nonce(grant: ProviderGrant) -> str:
-    """Ties the code to its login even if the provider ignores PKCE."""
+    """The login's nonce. It ties the authorization code to this login, even if the provider ignores PKCE."""
     return _digest(f"nonce {grant.verifier}")
 
 

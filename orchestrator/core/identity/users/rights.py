@@ -22,9 +22,9 @@ def granted(snapshot: Snapshot, user: User) -> list[Rights]:
 
 
 def with_rights(snapshot: Snapshot, peer: Peer, now: float) -> Peer:
-    """A user with the current role and teams. Any other peer is returned as it is.
+    """The peer with the role and the teams that its user has now. A peer that is no user is returned unchanged.
 
-    Raises Unauthenticated if the session has ended, and Unavailable if it is newer than this replica."""
+    Raises Unauthenticated if the session has ended, and Unavailable if this manager has not received it yet."""
     if peer.certified_role is not Role.USER:
         return peer
     if peer.name.startswith(USER_PREFIX):
@@ -39,7 +39,9 @@ def with_rights(snapshot: Snapshot, peer: Peer, now: float) -> Peer:
 
 
 def check_rights_are_current(peer: Peer, seconds_behind: float) -> None:
-    """Raises Unavailable for a user if this manager has been without a leader for too long to know of removals."""
+    """Raises Unavailable for a user's call if this manager has had no leader for more than MAX_BEHIND seconds.
+
+    The user's rights may have been removed in that time."""
     if peer.session and seconds_behind > MAX_BEHIND:
         raise Unavailable(
             "this manager has no leader, so it cannot confirm your rights; try again, or run `swarmctl status` on its host"

@@ -1,6 +1,7 @@
-"""The cookies with which a session passes routes that have the option `login`. Pure.
+"""The cookies that let a logged-in user open routes that have the option `login`. Pure.
 
-They are stored in the session, so they end with it. `orchestrator.console.access.site_login` describes the steps.
+The cookies are stored in the user's session, so they end with it. `orchestrator.console.access.site_login` describes
+the steps of such a login.
 """
 
 import re
@@ -66,7 +67,9 @@ def redeem_code(snapshot: Snapshot, request: RedeemSiteCodeRequest, now: float) 
 
 
 def proxy_login(snapshot: Snapshot, session_id: str) -> ProxyLogin | None:
-    """What proxies must know about a session. None if it has no cookies or no rights. Proxies check the expiry."""
+    """The user, teams and cookies of a session, for the proxies. The proxies check the expiry.
+
+    None if the session has no cookies, or if its user is neither an administrator nor in a team."""
     session = snapshot.table(kinds.CREDENTIAL).get(session_id)
     if session is None or not session.site_cookies:
         return None
@@ -91,7 +94,7 @@ def _login_of(snapshot: Snapshot, session: Credential) -> ProxyLogin:
 
 
 def _admitted_at(snapshot: Snapshot, host: str) -> set[str]:
-    """The values of `login` in the routes that serve a host."""
+    """The teams that may open a host: the values of `login` in the routes that serve it."""
     domain = host if snapshot.services.with_domain(host) else WILDCARD + host.partition(".")[2]
     routes = (
         route for service in snapshot.services.with_domain(domain) for route in as_served(snapshot, service.spec).routes

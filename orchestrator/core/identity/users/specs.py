@@ -101,7 +101,7 @@ def check_no_members(snapshot: Snapshot, team: Team) -> None:
 
 
 def _to_unmap(spec: IdentityProviderSpec, team: str) -> str:
-    """The command that takes the team from a provider's groups.
+    """The command that removes the team from the groups of a provider.
 
     `--group-rm` removes all rights of a group, so the command grants the other ones again."""
     groups = sorted(group for group, rights in spec.groups.items() if any(each.team == team for each in rights.teams))

@@ -1,4 +1,4 @@
-"""Checks the labels with which a changed service declares something about its program."""
+"""Checks the labels that say what kind of program a service runs: a singleton, a database, a quorum's member."""
 
 from collections.abc import Iterator
 
@@ -13,9 +13,10 @@ _SWITCHES = (SINGLETON_LABEL, DATABASE_LABEL, SNAPSHOT_LABEL)
 
 
 def check_switches(spec: ServiceSpec, known: ServiceSpec) -> None:
-    """Raises InvalidArgument for a new value that is neither true nor false. It would turn a protection off.
+    """Raises InvalidArgument if a boolean label gets a value other than true or false. That would end a protection.
 
-    `known` is the stored spec, or empty. The gate does not call this, because the rollbacks of stacks pass it too."""
+    `known` is the stored spec, or empty. `gate.admit` does not call this, because the rollback of a stack must still be
+    able to restore any value."""
     for key in _SWITCHES:
         said = text_of(spec, key)
         if said != text_of(known, key) and said.lower() not in (*ON, *OFF):

@@ -1,4 +1,4 @@
-"""Checks the settings of a singleton that promise something else than its label. Pure."""
+"""Checks for settings that contradict the label `swarm.singleton`, which says that a task never runs twice. Pure."""
 
 from collections.abc import Iterator
 
@@ -19,7 +19,7 @@ def check_no_canary(service: Service) -> None:
 
 
 def singleton_warnings(spec: ServiceSpec, known: ServiceSpec) -> list[str]:
-    """The warnings about a singleton, except those that the service's `known` spec has caused already."""
+    """Warns of settings that contradict `swarm.singleton`, unless the stored spec `known` had them already."""
     given = set(_warnings(known))
     return [warning for warning in _warnings(spec) if warning not in given]
 

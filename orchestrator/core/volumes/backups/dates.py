@@ -7,21 +7,23 @@ from swarm.v1.types_pb2 import BackupStatus, Cluster, Volume
 
 
 def next_date(subjects: Iterable[Volume | Cluster], now: float) -> float:
-    """The date for a backup that begins now. It follows the newest one in the repositories, even if a wrong clock has put that
-    into the future. Otherwise a restore would take that older backup for the latest."""
+    """The timestamp for a backup that begins now. It is always later than the newest backup in the repositories.
+
+    This holds even if a wrong clock has dated that backup in the future. Otherwise a restore would take the older
+    backup for the latest."""
     here = (each.backup for each in subjects if each.backup.stored_in in ("", each.spec.backups.target))
     return max([now, *(status.contents_at.seconds + 1 for status in here)])
 
 
 def completed_at(status: BackupStatus, now: float) -> float:
-    """Like `backed_up_at`, for the newest backup of the swarm's state that lacks no image."""
+    """The time of the newest backup of the swarm's state that includes all images. 0 if none, or if it is unknown."""
     is_newest = status.complete_at == status.contents_at or (status.plan.images and not status.problem)
     date = seconds_of(status.complete_at)
     return backed_up_at(status, now) if is_newest else 0.0 if is_ahead(date, now) else date
 
 
 def backed_up_at(status: BackupStatus, now: float) -> float:
-    """The time of the newest backup, for its age. 0 if there is none, or if its date is wrong and its age is unknown."""
+    """The wall-clock time of the newest backup. 0 if there is none, or if a wrong clock has made its age unknown."""
     date, attempt = seconds_of(status.contents_at), seconds_of(status.attempted_at)
     if not is_ahead(date, now):
         return date

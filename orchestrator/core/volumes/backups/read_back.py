@@ -1,8 +1,9 @@
-"""Decides when which part of a backup repository is read back. Pure. `orchestrator.backups.read_back` has it read.
+"""Schedules the verification of backup repositories, part by part. Pure. `orchestrator.backups.read_back` reads them.
 
 restic reuses stored data, so damage in a repository spoils later backups too, and they still succeed. Therefore each
-repository is divided into `PARTS`, and these are read in turn, evenly spread over the period. After downtime the parts follow
-each other twice as fast, until the plan is met again. A damaged part is read again and again, so a repair is noticed.
+repository is divided into `PARTS`, and these are read in turn, evenly spread over the period. After downtime the parts
+follow each other twice as fast, until the plan is met again. A damaged part is read again and again, so a repair is
+noticed.
 """
 
 from copy import deepcopy
@@ -20,7 +21,7 @@ KEPT_DAMAGED = 5  # earlier targets whose damage is remembered
 
 
 def interval_of(cluster: Cluster | None) -> float:
-    """The seconds between two parts. 0 if backups are not read back."""
+    """The seconds between the verifications of two parts of a backup repository. 0 if verification is off."""
     if cluster is None:
         return 0.0
     if cluster.spec.HasField("backup_read_back"):
@@ -34,7 +35,9 @@ def progress_of(subject: Subject) -> ReadBack:
 
 
 def can_read(snapshot: Snapshot, subject: Subject) -> bool:
-    """Whether the repository can be read back now. A volume's primary node does that, and the leader for the state."""
+    """Whether the backup repository can be verified now.
+
+    A volume's primary node verifies the backups of that volume. The leader verifies those of the swarm's state."""
     has_backups = subject.backup.stored_in == subject.spec.backups.target
     if not interval_of(snapshot.cluster) or not has_backups or obstacle(snapshot, subject):
         return False
@@ -56,7 +59,7 @@ def is_due(progress: ReadBack, interval: float, now: float) -> bool:
 
 
 def after_result(progress: ReadBack, damage: ReadBack.Damage.ValueType, interval: float, now: float) -> ReadBack:
-    """The progress after the next part was read."""
+    """The progress of a repository's verification after one more part was read. A damaged part is read again."""
     # At double speed, a backlog of half a period lasts for one pass over all parts. A longer one would only repeat them.
     planned = max(_planned_at(progress, now), now - interval * PARTS / 2)
     after = deepcopy(progress)
@@ -70,7 +73,7 @@ def after_result(progress: ReadBack, damage: ReadBack.Damage.ValueType, interval
 
 
 def after_failure(progress: ReadBack, problem: str, now: float) -> ReadBack:
-    """The progress after an attempt without a result. That neither proves nor disproves damage."""
+    """The progress of a repository's verification after a read gave no result. That says nothing about damage."""
     failed = deepcopy(progress)
     failed.planned_at.CopyFrom(timestamp(_planned_at(progress, now)))
     failed.attempted_at.CopyFrom(timestamp(now))
@@ -84,7 +87,7 @@ def _planned_at(progress: ReadBack, now: float) -> float:
 
 
 def record(status: BackupStatus, progress: ReadBack) -> None:
-    """Puts `progress` into `status`. Other targets stay there only if they are damaged."""
+    """Stores `progress` in `status`. The progress of other backup targets stays there only if they are damaged."""
     damaged = [each for each in status.read_backs if each.damage and each.target != progress.target]
     kept = deepcopy([*damaged[-KEPT_DAMAGED:], progress])
     del status.read_backs[:]

@@ -1,11 +1,11 @@
 """Decides when backups are due: those of volumes, and that of the swarm's own state. Pure.
 
-The first backup is due at once, and so is one with new settings, so mistakes show early. If the swarm misses several planned
-times, it makes one backup for all. `sets` groups the volumes.
-`orchestrator.backups.scheduled` makes the backups.
+The first backup is due at once, and so is one with new settings, so mistakes show early. If the swarm misses several
+planned times, it makes one backup for all. `sets` groups the volumes. `orchestrator.backups.scheduled` makes the
+backups.
 
-The state must not be older than the data, or a restored database would meet an earlier password or image. So the state is also
-backed up after each release that serves, and after the backup of a volume if a setting has changed.
+The state must not be older than the data, or a restored database would meet an earlier password or image. So the state
+is also backed up after each successful release, and after the backup of a volume if a setting has changed.
 """
 
 import math
@@ -37,14 +37,14 @@ Subject = Volume | Cluster
 
 
 def subjects(snapshot: Snapshot) -> Iterator[Subject]:
-    """Everything that has scheduled backups."""
+    """Everything that has scheduled backups: the swarm's own state, and volumes."""
     if snapshot.cluster is not None and snapshot.cluster.spec.backups.target:
         yield snapshot.cluster
     yield from (volume for volume in snapshot.table(kinds.VOLUME) if volume.spec.backups.target)
 
 
 def due_at(snapshot: Snapshot, subject: Subject) -> float:
-    """The wall-clock time of the next backup. 0: at once."""
+    """The wall-clock time at which the next backup is due. 0 means at once."""
     due = min(planned_at(snapshot, subject), _unplanned_at(snapshot, subject))
     if isinstance(subject, Cluster) and subject.restored_epoch and has_images(subject.spec.backups):
         variants = (variant for image in catalog.table(snapshot) if image.used for variant in image.variants)
@@ -54,7 +54,7 @@ def due_at(snapshot: Snapshot, subject: Subject) -> float:
 
 
 def planned_at(snapshot: Snapshot, subject: Subject) -> float:
-    """Like `due_at`, but only for the schedule, new settings and the requests of users."""
+    """Like `due_at`, but without retries and the backups that follow releases."""
     plan, status = subject.spec.backups, subject.backup
     if (status.plan, status.secret_id, status.served) != (plan, secret_id(snapshot, plan), status.requested):
         return 0.0
@@ -77,7 +77,7 @@ def _unplanned_at(snapshot: Snapshot, subject: Subject) -> float:
 
 
 def _served_at(snapshot: Snapshot) -> Iterator[float]:
-    """Yields, for each release that has served, the time of its last change. Leaves out the releases of clones."""
+    """Yields the time of the last change of each successful release. Leaves out the releases of clones."""
     for stack in snapshot.table(kinds.STACK):
         if not stack.HasField("copy"):
             releases = snapshot.releases.named(stack.spec.name)
@@ -85,7 +85,7 @@ def _served_at(snapshot: Snapshot) -> Iterator[float]:
 
 
 def is_state_outdated(snapshot: Snapshot, cluster: Cluster) -> bool:
-    """Whether the backup of the state lacks a change on which the data of volumes may depend."""
+    """Whether a release, revision, secret or config is newer than the last backup of the swarm's state."""
     specs: Iterable[ServiceRevision | Secret | Config]
     specs = chain(snapshot.revisions, snapshot.table(kinds.SECRET), snapshot.table(kinds.CONFIG))
     times = chain(_served_at(snapshot), (seconds_of(each.meta.created_at) for each in specs))
@@ -93,7 +93,7 @@ def is_state_outdated(snapshot: Snapshot, cluster: Cluster) -> bool:
 
 
 def _begun_at(status: BackupStatus) -> float:
-    """When the newest backup began at the latest. Its own date may be ahead, see `dates`."""
+    """When the newest backup began at the latest. Its own date may lie in the future if a clock was wrong."""
     return min(seconds_of(status.contents_at), seconds_of(status.attempted_at))
 
 
@@ -122,7 +122,7 @@ def secret_id(snapshot: Snapshot, plan: BackupPlan) -> str:
 
 
 def repository(snapshot: Snapshot, plan: BackupPlan, volume: str = "") -> BackupRepository:
-    """Where the backups of a volume are, or without one those of the swarm. Raises NotFound."""
+    """The repository with the backups of `volume`, or of the swarm's state if `volume` is empty. Raises NotFound."""
     secret = snapshot.table(kinds.SECRET).by_name(plan.secret)
     if secret is None:
         raise NotFound(f'secret "{plan.secret}" was not found; create it with a line RESTIC_PASSWORD=…')
@@ -131,17 +131,16 @@ def repository(snapshot: Snapshot, plan: BackupPlan, volume: str = "") -> Backup
 
 
 def spared(status: BackupStatus, target: str) -> list[BackupSet]:
-    """The backups that stay, whatever the retention says. The module `spared` chooses them."""
+    """The backups that the retention never removes: the last verified one, and the one that is being verified."""
     progress = read_back_of(status, target)
     return [BackupSet(at=at) for at in (progress.verified_at, progress.candidate_at) if at.seconds]
 
 
 def repository_of(snapshot: Snapshot, subject: Subject) -> BackupRepository:
-    """The repository for the subject's next backup.
+    """The repository for the next backup of a volume or of the swarm's state. Raises NotFound.
 
-    Raises NotFound.
-
-    While backups are read, all of them stay. restic's lock alone would not cover the time between two fetches."""
+    While backups are being read, the retention removes none. restic's lock alone would not cover the time between two
+    fetches."""
     found = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
     found.has_backups = subject.backup.stored_in == found.plan.target
     found.is_damaged = bool(read_back_of(subject.backup, found.plan.target).damage)

@@ -29,7 +29,7 @@ RELEASE_WAIT = 600.0  # seconds for which a release delays backups; its data may
 
 
 class BackupOwner(NamedTuple):
-    """A stack, or else the service that uses a volume, or else the volume itself."""
+    """The owner of a set of backups: a stack, or else the service that uses the volume, or else the volume."""
 
     name: str
     is_stack: bool = False
@@ -44,7 +44,8 @@ class DueSet(NamedTuple):
 def owner_of(snapshot: Snapshot, volume: Volume) -> BackupOwner:
     """The owner of the volume's backup set.
 
-    A label counts only with the stack's prefix, because teams own names and anybody can write labels."""
+    The volume's stack label is trusted only if its name begins with that stack's. Teams own names, but any user can
+    write labels."""
     name, stack = volume.spec.name, volume.spec.labels.get(STACK_LABEL)
     if stack and name.startswith(f"{stack}_"):
         return BackupOwner(stack, is_stack=True)
@@ -72,7 +73,7 @@ def groups(snapshot: Snapshot) -> Iterator[tuple[BackupOwner, list[Volume]]]:
 
 
 def last_complete(volumes: Sequence[Volume], now: float) -> float:
-    """The wall-clock time of the newest set that has all these volumes, or 0. A single volume needs no set."""
+    """The wall-clock time of the newest backup set with all these volumes, or 0. For one volume, any backup will do."""
     if len(volumes) == 1:
         return backed_up_at(volumes[0].backup, now)
     date = max(set.intersection(*({each.at.seconds for each in volume.backup.sets} for volume in volumes)), default=0)
@@ -111,7 +112,9 @@ def _backed_up(snapshot: Snapshot) -> list[Volume]:
 
 
 def _awaits_set(volume: Volume) -> bool:
-    """Whether its newest backup is in no complete set. After `set_problem`, the next attempt waits for the schedule."""
+    """Whether the volume's newest backup is in no complete set, so that one is due at once.
+
+    False if the last attempt has left a `set_problem`. The next attempt then waits for the schedule."""
     status = volume.backup
     is_in_set = bool(status.sets) and status.sets[-1].at.seconds >= status.contents_at.seconds
     return status.HasField("contents_at") and not (is_in_set or status.set_problem)

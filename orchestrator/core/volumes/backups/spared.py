@@ -16,7 +16,9 @@ from orchestrator.core.volumes.backups.read_back import PARTS, is_due, record
 
 
 def record_backup(status: BackupStatus, interval: float, now: float) -> None:
-    """Notes that the newest backup of `status` was just made. `interval` is 0 if nothing is read back; then none is spared."""
+    """Records that a backup was just made. It becomes the next one to verify, unless another is being verified.
+
+    `interval` is 0 if backups are not verified. The retention then spares none."""
     progress = deepcopy(read_back_of(status, status.stored_in))
     has_begun = progress.intact_parts or is_due(progress, interval, now)  # a part that is due may be under way
     if not interval:
@@ -28,7 +30,9 @@ def record_backup(status: BackupStatus, interval: float, now: float) -> None:
 
 
 def count_part(progress: ReadBack, before: ReadBack) -> None:
-    """Notes the result of a part, which `progress` has already. `before` is the progress when its reading began."""
+    """Counts a part of the repository that was just read. After `PARTS` intact ones, the candidate backup is verified.
+
+    `progress` has the part's result already. `before` is the progress when the reading began."""
     if progress.damage:
         _restart(progress)
     elif progress.HasField("candidate_at") and progress.candidate_at == before.candidate_at:

@@ -1,6 +1,7 @@
-"""Says which routes a rehearsal asks after a start, and judges their answers. Pure.
+"""Chooses the routes to which a rehearsal sends HTTP requests after it starts a version, and judges the answers. Pure.
 
-A route must answer, and no worse than in production or before the update. It has its service's start timeout for that.
+A route must answer, and its status must be no worse than in production or before the update. The route has until its
+service's start timeout to do so.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -34,7 +35,7 @@ _IN_PRODUCTION = " in production"  # follows the route in a question to the orig
 
 
 class RouteQuestion(NamedTuple):
-    """A request that a node sends to its task. `route` is the key of the answer."""
+    """An HTTP request that a node sends to one of its tasks to check a route. The answer is stored under `route`."""
 
     route: str
     task: types.Task
@@ -62,7 +63,8 @@ def routes_of(specs: Iterable[types.ServiceSpec]) -> dict[str, tuple[types.Servi
 
 
 def _due(snapshot: Snapshot, rehearsal: Release) -> Iterator[tuple[str, types.Service, types.RouteCheck]]:
-    """The routes of the version that has just started, each with the clone's service."""
+    """Yields the routes of the version that has just started on the clone, each with the clone's service and its
+    check."""
     state, release = rehearsal.rehearsal, stages.awaited(snapshot, rehearsal)
     if state.stage not in stages.STARTS or not (has_served(release) and is_finished(release)):
         return
@@ -76,7 +78,7 @@ def _due(snapshot: Snapshot, rehearsal: Release) -> Iterator[tuple[str, types.Se
 
 
 def questions(snapshot: Snapshot, rehearsal: Release) -> Iterator[RouteQuestion]:
-    """The answers that `verdicts` needs now."""
+    """Yields the HTTP requests, to the clone and to production, whose answers `judge_routes` needs now."""
     originals = routes_of(each.spec for each in services_of(snapshot, rehearsal.stack))
     for route, service, check in _due(snapshot, rehearsal):
         if route in originals and rehearsal.rehearsal.stage != Rehearsal.STAGE_ROLLBACK:
@@ -88,7 +90,9 @@ def questions(snapshot: Snapshot, rehearsal: Release) -> Iterator[RouteQuestion]
 
 
 def verdicts(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int]) -> Iterator[RouteVerdict]:
-    """Judges the answer of each route that is due. `answers` has the HTTP status for each of the `questions`, or 0."""
+    """Judges the answer of each route that the current stage checks.
+
+    `answers` has the HTTP status for each of the `route_questions`, or 0 if there was no answer."""
     state, served_at = rehearsal.rehearsal, seconds_of(stages.awaited(snapshot, rehearsal).meta.updated_at)
     for route, service, _ in _due(snapshot, rehearsal):
         status, production = answers.get(route, 0), answers.get(route + _IN_PRODUCTION, 0)
@@ -130,9 +134,9 @@ def _worst_allowed(state: Rehearsal, production: int, before: int) -> int:
 
 
 def record_answers(state: Rehearsal, judged: Iterable[RouteVerdict]) -> None:
-    """Notes in `state` how each route answers before the update, and which failed routes succeed after the rollback.
+    """Records in `state` how each route answers before the update, and which failed routes succeed after the rollback.
 
-    Such a success proves the way back. The failure had another cause, such as a gap in the network."""
+    If a route succeeds then, the rollback works for it. Its failure had another cause, such as a network outage."""
     statuses = {each.route: each.status for each in judged}
     if state.stage == Rehearsal.STAGE_PREVIOUS:
         state.answers.update(statuses)
@@ -142,7 +146,9 @@ def record_answers(state: Rehearsal, judged: Iterable[RouteVerdict]) -> None:
 
 
 def broken_routes(state: Rehearsal) -> list[str]:
-    """The routes that failed before the update and have not recovered. They say nothing about the way back."""
+    """Returns the routes that failed before the update and have not recovered.
+
+    They cannot show whether a rollback works."""
     failed = {route for route, status in state.answers.items() if _rank(status) >= _SERVER_ERROR}
     return sorted(failed.difference(state.recovered_routes))
 

@@ -1,7 +1,8 @@
-"""Decides which images go with a copy or an expired stack, in the swarm and on each node. Pure.
+"""Decides which images are removed together with a clone or an expired stack, from the swarm and from each node. Pure.
 
-They are those that its deployments have built. The stack remembers their names, and their digests too, because the next
-build takes the name. An image that has another name, or that anything else in the swarm uses, stays.
+These are the images that the stack's deployments have built. The stack records their names, and also their digests,
+because the next build takes over the name. An image stays if it has another name, or if anything else in the swarm uses
+it.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -22,7 +23,10 @@ MAX_DIGESTS = 500  # of one stack; the clean-ups of the nodes take older images
 
 
 def remember(snapshot: Snapshot, stack: stacks.Stack, specs: Iterable[ServiceSpec], built: Collection[str]) -> None:
-    """Adds the images of a deployment to `stack`. The client says which names it has `built`."""
+    """Records in `stack` the names and digests of the images that a deployment has built.
+
+    `built` has the names of the images that the client has built. Only those tagged with the stack's name are
+    recorded."""
     used = (each for spec in specs for each in image_users(spec.task) if each.image in built)
     for container in used:
         if parse_image_reference(container.image).tag != stack.spec.name:
@@ -46,7 +50,9 @@ def unpublished(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]:
 
 
 def removable(snapshot: Snapshot, stack: stacks.Stack, stored: Iterable[ImageInfo]) -> Iterator[str]:
-    """The names and ids that a node with these images must remove, once the stack has no services."""
+    """Yields the image names and ids that a node must remove once the stack has no services.
+
+    `stored` has the node's images."""
     running = (spec for service in snapshot.services for spec in snapshot.specs_of(service))
     specs = (*running, *(spec for release in snapshot.releases for spec in release.contents.services))
     containers = [each for spec in specs for each in image_users(spec.task)]

@@ -1,4 +1,5 @@
-"""The leader's loop for clones: it fills their volumes, takes rehearsals further, and removes what is over.
+"""The leader's loop for clones: it fills their volumes, advances rehearsals, and removes expired stacks and finished
+clones.
 
 Each job takes one step from the stored state, and may be repeated. So a new leader needs nothing from the old one.
 """
@@ -66,9 +67,9 @@ class Nodes(Protocol):
 
 @dataclass(eq=False)
 class CloneKeeper:
-    """Fills clones, advances rehearsals, and removes the stacks that are over.
+    """Fills the volumes of clones, advances rehearsals, and removes expired stacks and finished clones.
 
-    It writes through `carrier`, so its transactions queue with those of releases and calls."""
+    It writes through `carrier`, so its transactions share one lock with those of releases and API calls."""
 
     carrier: Carrier
     nodes: Nodes
@@ -149,7 +150,9 @@ class CloneKeeper:
     # ------------------------------------------------------------------------------------------------------- volumes
 
     async def _fill(self, stack_id: str) -> None:
-        """Fills the volumes of all nodes. If one fails, all begin again."""
+        """Copies or restores the clone's volumes on all nodes.
+
+        If one node fails, the retry starts again on all nodes."""
         snapshot = self._snapshot()
         stack = snapshot.table(kinds.STACK).get(stack_id)
         if stack is None or is_filled(stack.copy) or removal.why_abandoned(snapshot, stack, self._now()):
@@ -173,7 +176,9 @@ class CloneKeeper:
             await self._change(stack.id, partial(_filled, lines=lines))
 
     async def _choose_backups(self, stack: stacks.Stack) -> dict[str, Backup]:
-        """Chooses a backup for each volume of the original. The report says if they are no single set."""
+        """Chooses a backup for each volume of the original stack.
+
+        Adds a warning to the report if the backups are from different moments."""
         snapshot, listed = self._snapshot(), {}
         for each in stack.copy.volumes:
             listed[each.source] = await self.nodes.list_backups(
@@ -289,13 +294,16 @@ def _repository(snapshot: Snapshot, volume: stacks.StackCopy.Volume) -> BackupRe
 
 
 def _next_time(stack: stacks.Stack, now: float) -> float | None:
-    """When the stack expires, or its schedule fires."""
+    """Returns the next time at which the stack expires or its scheduled rehearsal is due.
+
+    None if neither lies ahead."""
     times = seconds_of(stack.expires_at), rehearsals.planned_at(stack) or 0
     return min((each for each in times if each > now), default=None)
 
 
 def _noted(snapshot: Snapshot, stack: stacks.Stack, *lines: str) -> list[Change]:
-    """Adds lines to the report of the clone's rehearsal, or else to its releases."""
+    """Returns the changes that add lines to the report of the clone's rehearsal, or else to the clone's running
+    releases."""
     rehearsal = snapshot.releases.get(stack.copy.rehearsal_id)
     reports = [copy_of(each) for each in ([rehearsal] if rehearsal else snapshot.releases.named(stack.spec.name))]
     reports = [each for each in reports if not has_outcome(each) and lines[0] not in each.steps[-1:]]

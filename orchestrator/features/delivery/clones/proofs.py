@@ -1,7 +1,8 @@
-"""The evidence that a rehearsal from backups has restored each database. Pure.
+"""Checks that a rehearsal from backups has really restored the data of each database. Pure.
 
-Either all its volumes have backups, or its command `x-clone.restore` fills them. These commands run before the clone has any
-service, and only they may connect outside. So a restored database cannot reach production's archive.
+Either all volumes of a database have backups, or its command `x-clone.restore` fills them. These commands run before
+the clone has any service, and only they may connect outside. So a restored database cannot reach production's
+archive.
 """
 
 from collections.abc import Iterator, Sequence
@@ -37,12 +38,15 @@ def check_restorable(snapshot: Snapshot, clone: StackCopy, specs: Sequence[types
 
 
 def unrestored(clone: StackCopy, spec: types.ServiceSpec) -> set[str]:
-    """The data of an original's service that neither a backup nor its command restores."""
+    """Returns the volumes or host paths of a service that neither a backup nor its command `x-clone.restore`
+    restores."""
     return set() if spec.clone.restore.args else _data_of(spec) - {volume.source for volume in clone.volumes}
 
 
 def filled_by_jobs(snapshot: Snapshot, name: str) -> Iterator[StackCopy.Volume]:
-    """The volumes of the completed jobs of this clone. One counts as filled when the scheduler knows where it is."""
+    """Yields the volumes that the completed restore jobs of the clone `name` have written.
+
+    A volume is marked as filled only once its node reports it, so that the scheduler knows where it is."""
     for job in services_of(snapshot, name):
         volumes = [each for each in _data_of(job.spec) if "{{" not in each]
         for task in snapshot.tasks.of_service(job.id):
@@ -63,6 +67,8 @@ def check_volumes_used(snapshot: Snapshot, clone: StackCopy) -> None:
 
 
 def _data_of(spec: types.ServiceSpec) -> set[str]:
-    """The volumes of the first replica, or else its host paths."""
+    """Returns the volumes to which the service's first replica writes data.
+
+    Without such volumes, returns its host paths."""
     data = written_data(spec)
     return {in_slot(each, spec.name, 1) for each in data & written_volumes(spec) or data}

@@ -1,7 +1,8 @@
-"""Decides the steps of a rehearsal. Pure.
+"""Decides the steps of a rehearsal, which tries a release and its rollback on a clone of the stack. Pure.
 
-A rehearsal makes a clone of its stack, and takes it through the `stages`. A stage passes if its release serves and its routes
-give the right `answers`. The transaction that ends a rehearsal also moves its request. `removal` then takes its clone.
+The clone goes through the `stages`. A stage passes if its tasks come up and stay up, and its routes give the right
+`answers`. The transaction that ends a rehearsal also updates its deployment request. `removal` then removes the
+clone.
 """
 
 from collections.abc import Callable, Mapping
@@ -93,7 +94,7 @@ def title_of(rehearsal: Release) -> str:
 
 
 def waiting_for(snapshot: Snapshot, rehearsal: Release, now: float) -> str:
-    """The stage of a running rehearsal, and what holds it up."""
+    """Returns a line that names the stage of a running rehearsal, and what that stage waits for."""
     name = rehearsal.rehearsal.copy
     if not is_filled(stack_named(snapshot, name).copy):
         return "Filling the volumes of the clone"
@@ -139,9 +140,9 @@ def begin_scheduled(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: Id
 def advance(
     snapshot: Snapshot, stored: Release, answers: Mapping[str, int], now: float, ids: IdSource, *, conclude: Conclude
 ) -> Commits:
-    """Takes the next step of a rehearsal.
+    """Returns the transactions for the next step of a rehearsal, or none while the rehearsal has to wait.
 
-    `answers` has the HTTP status for each of the `questions`, or 0. Returns nothing while the rehearsal has to wait."""
+    `answers` has the HTTP status for each of the `route_questions`, or 0 if there was no answer."""
     rehearsal = copy_of(stored)
     try:
         _check_can_continue(snapshot, rehearsal, now)
@@ -203,7 +204,10 @@ def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int],
 
 
 def _end_restore(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
-    """Closes the clone's way out, before any of its services exists."""
+    """Ends the restore stage, and begins the next one. Does nothing until the nodes report the restored volumes.
+
+    The restore commands could connect anywhere. This restricts the clone's egress again before any of its services
+    exists."""
     state = rehearsal.rehearsal
     stack = copy_of(stack_named(snapshot, state.copy))
     stack.copy.egress[:] = state.spec.egress
@@ -231,7 +235,8 @@ def _continue(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource)
 
 
 def _check_can_continue(snapshot: Snapshot, rehearsal: Release, now: float) -> None:
-    """Raises if the rehearsal has to end without a verdict."""
+    """Raises SwarmError if the rehearsal must end without a result, for example because its clone is gone or it timed
+    out."""
     state, clone = rehearsal.rehearsal, stack_named(snapshot, rehearsal.rehearsal.copy)
     if clone.copy.error:
         raise Unavailable(clone.copy.error)

@@ -1,4 +1,4 @@
-"""Decides when a clone or an expired stack goes, and the steps that remove it. Pure."""
+"""Decides when a clone or an expired stack is removed, and the steps of that removal. Pure."""
 
 import re
 
@@ -35,12 +35,14 @@ def is_over(snapshot: Snapshot, stack: stacks.Stack, now: float) -> bool:
 
 
 def is_lost(node: Node | None, now: float) -> bool:
-    """Whether a clone no longer waits for a node with its volumes."""
+    """Whether the node was removed, or has been down for so long that a clone stops waiting for its volumes."""
     return node is None or (node.status.state == NODE_STATE_DOWN and not gap_ends(node, now))
 
 
 def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmError | None:
-    """Why a clone must go before its time: its volumes cannot be filled, or production needs the disk."""
+    """Returns the error for which a clone must be removed early, or None.
+
+    Either a node is lost before the clone's volumes are filled, or production needs the disk space."""
     clone = stack.copy
     if not clone.source or clone.error:
         return None
@@ -75,11 +77,11 @@ def has_only_volumes(snapshot: Snapshot, stack: stacks.Stack) -> bool:
 
 
 def owns_volume(stack: stacks.Stack, spec: VolumeSpec) -> bool:
-    """Whether the volume belongs to the stack.
+    """Whether the volume belongs to the stack, and so is removed with it.
 
-    Only a clone keeps other stacks from taking names that begin with its own.
-
-    Copies, moved volumes and superseded contents have no labels on their nodes."""
+    For a clone, the prefix `STACK_` decides, because no other stack may use that prefix. For other stacks, the volume's
+    stack label decides. Copies, moved volumes and superseded contents have no labels on their nodes, so their names are
+    compared with those that the stack has recorded."""
     name = stack.spec.name
     if not spec.name.startswith(f"{name}_"):
         return False
@@ -101,7 +103,9 @@ def _volume_names(snapshot: Snapshot, stack: stacks.Stack) -> list[str]:
 
 
 def absent_holders(snapshot: Snapshot, stack: stacks.Stack) -> list[Node]:
-    """The nodes that may have volumes or images of the stack, and are down. The stack stays until they are back, or removed."""
+    """Returns the nodes that are not ready, and may have volumes or images of the stack.
+
+    The stack's removal waits until these nodes are back, or are removed from the swarm."""
     planned, prefix = {volume.node_id for volume in stack.copy.volumes}, f"{stack.spec.name}_"
 
     def may_hold(node: Node) -> bool:

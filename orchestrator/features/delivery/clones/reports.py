@@ -1,4 +1,4 @@
-"""The lines in which a rehearsal says what it has tried, and what not. Pure."""
+"""Writes the lines of a rehearsal's report: what the rehearsal has tried, and what it has not. Pure."""
 
 from collections.abc import Iterator
 
@@ -13,7 +13,10 @@ from orchestrator.stacks.isolation import own_name
 
 
 def failure(snapshot: Snapshot, rehearsal: Release) -> str:
-    """Why the stage's release has failed. A check goes by its service, because the user has never seen its job."""
+    """Returns why the current stage has failed.
+
+    For a failed check, the text names the checked service, because the user has never seen the job that ran the
+    check."""
     if rehearsal.rehearsal.stage in stages.CHECKS:
         for name, task in stages.failed_checks(snapshot, rehearsal).items():
             if task.status.error:
@@ -22,7 +25,7 @@ def failure(snapshot: Snapshot, rehearsal: Release) -> str:
 
 
 def tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
-    """The report's lines for a stage that has served."""
+    """Yields the report's lines for a stage that has passed."""
     state = rehearsal.rehearsal
     if state.stage not in stages.STARTS:
         names = stages.commands(snapshot, rehearsal, state.stage)

@@ -36,7 +36,9 @@ from orchestrator.validation.rehearsals import ANYWHERE, check_backups, check_de
 
 
 def as_deployed(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> tuple[Stack, list[str]]:
-    """Checks the options. Returns the stack, isolated if it is a clone, and warnings. Raises SwarmError."""
+    """Checks the deployment's options.
+
+    Returns the stack to deploy, isolated if it is a clone, and warnings. Raises SwarmError."""
     _check_options(snapshot, with_policy(snapshot, request), stack)
     stored = stack_named(snapshot, stack.name)
     clone = stored.copy if stored.HasField("copy") else request.copy
@@ -50,7 +52,9 @@ def as_deployed(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -
 
 
 def with_policy(snapshot: Snapshot, request: DeployStackRequest) -> DeployStackRequest:
-    """Completes the flags with the policy of the files, or else with that of the stack."""
+    """Returns a copy of the request in which the release policy (`x-release`) supplies the options that no flag sets.
+
+    The policy comes from the deployed files, or else from the stored stack."""
     options, stored = deepcopy(request), stack_named(snapshot, request.name)
     if request.copy.source or stored.copy.source or request.HasField("expires") or stored.HasField("expires_at"):
         # A preview has the files of production, but neither its visitors, its backups nor its egress.
@@ -69,9 +73,10 @@ def with_policy(snapshot: Snapshot, request: DeployStackRequest) -> DeployStackR
 
 
 def is_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> bool:
-    """Whether the stack is in use, and so no longer new.
+    """Whether the stack has services and one of its releases has succeeded, or clients reach one of its tasks.
 
-    A stack whose first releases failed is still new, unless clients reach a part of it."""
+    A stack whose first releases failed is not in use, unless a service with a route or published port has a serving
+    task."""
     history, services = ReleaseHistory(snapshot, name, ids), services_of(snapshot, name)
     history.adopt(now)
     if services and history.ever_served_stack().services:
@@ -83,7 +88,10 @@ def is_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> bool:
 def lasting_settings(
     snapshot: Snapshot, request: DeployStackRequest, stack: Stack, options: ReleaseOptions, now: float, *, ids: IdSource
 ) -> tuple[list[Change], ReleaseOptions]:
-    """Stores the settings that outlast a release. Also returns `options` with more lines and warnings. Raises SwarmError."""
+    """Returns the changes that store the settings which outlast a release: clone source, expiry, schedule and built
+    images.
+
+    Also returns `options` with more report lines and warnings. Raises SwarmError."""
     _check_options(snapshot, request, stack)
     name, stored = stack.name, stack_named(snapshot, stack.name)
     new = copy_of(stored)
@@ -174,9 +182,10 @@ def _check_egress(snapshot: Snapshot, name: str, destinations: Sequence[str]) ->
 
 
 def _with_full_names(stack: Stack) -> Stack:
-    """A copy of the stack in which the volume of each `./path` has the whole stack name, as in a clone.
+    """Returns a copy of the stack in which the volume for each `./path` mount is named with the whole stack name, as in
+    a clone.
 
-    Otherwise that volume has only the start of a long stack name."""
+    By default, the name of that volume has only the start of a long stack name."""
     stack = deepcopy(stack)
     containers = [each for spec in stack.services for each in containers_of(spec.task)]
     for container in containers:
@@ -190,7 +199,7 @@ def _with_full_names(stack: Stack) -> Stack:
 def _check_own_volumes(stack: Stack) -> None:
     """Raises FailedPrecondition if the stack writes to a volume that is not its own.
 
-    A preview must not write to the data of others, and takes its own with it."""
+    A stack that expires must not write to the data of other stacks, and its own volumes are removed with it."""
     for spec in stack.services:
         for mount in volume_mounts(spec.task):
             if mount.read_only:
@@ -205,7 +214,7 @@ def _check_own_volumes(stack: Stack) -> None:
 def _check_own_storage(snapshot: Snapshot, stack: Stack) -> None:
     """Raises FailedPrecondition if the stack writes to a host path or network share of another stack.
 
-    The files of production name its host paths and network shares for a preview too."""
+    A preview is deployed from the same Compose files as production, so it names production's host paths and shares."""
     others = (each.spec for each in snapshot.services if not each.spec.name.startswith(f"{stack.name}_"))
     taken = {place for spec in others for place, _ in _written_places(spec)}
     for spec in stack.services:
@@ -218,7 +227,8 @@ def _check_own_storage(snapshot: Snapshot, stack: Stack) -> None:
 
 
 def _written_places(spec: ServiceSpec) -> Iterator[tuple[object, str]]:
-    """The storage outside the swarm's own volumes, each with the source of its mount."""
+    """Yields each host path, network share or plugin volume that the service mounts writable, with the source of its
+    mount."""
     mounts = (mount for container in containers_of(spec.task) for mount in container.mounts if not mount.read_only)
     for mount in mounts:
         volume = mount.volume.spec

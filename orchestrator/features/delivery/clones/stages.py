@@ -55,7 +55,7 @@ TITLES = {  # in their order
 
 
 def is_proof(state: Rehearsal) -> bool:
-    """Whether it only proves the backups, and so has no update."""
+    """Whether the rehearsal only tests that the backups can be restored, and so tries no update or rollback."""
     return state.is_scheduled or state.is_unchanged
 
 
@@ -95,7 +95,7 @@ def commands(snapshot: Snapshot, rehearsal: Release, stage: Stage) -> dict[str, 
 
 
 def failed_checks(snapshot: Snapshot, rehearsal: Release) -> dict[str, types.Task]:
-    """The services whose checks have not completed in the current stage, each with the task of its check."""
+    """Returns the services whose checks have not completed in the current stage, each with the task of its check."""
     return {
         service: task
         for service in checks_of(rehearsal.rehearsal.spec)
@@ -151,10 +151,10 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
 
 
 def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCopy) -> tuple[Stack, list[str]]:
-    """The stack as the rehearsal's clone runs it, with notes and warnings.
+    """Returns the stack as the rehearsal's clone runs it, with notes and warnings.
 
-    A failed update stays as it is. No visitor reaches a rehearsal, so only a cluster's members are updated one after another.
-    """
+    A failed update pauses, and does not roll back. No visitor reaches a rehearsal, so services update all their tasks
+    at once. Only the members of a cluster, such as a replicated database, are still updated one after another."""
     stack, notes = deepcopy(stack), []
     for spec in stack.services:
         wanted = spec.clone.replicas if spec.clone.HasField("replicas") else replicas_of(spec) or 0
@@ -176,9 +176,9 @@ def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCo
 
 
 def _room_for(snapshot: Snapshot, spec: types.ServiceSpec) -> int:
-    """How many replicas run in production, if some others fit no node.
+    """Returns how many replicas run in production, if some others fit on no node. Otherwise returns 0.
 
-    Otherwise 0. A dead host must not fail each rehearsal."""
+    The clone asks for no more than that, so that a dead host does not fail every rehearsal."""
     service = service_named(snapshot, spec.name) or types.Service()
     wanted = list(filter(is_wanted, snapshot.heard_tasks(service.id)))
     return (

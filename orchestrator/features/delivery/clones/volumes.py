@@ -1,4 +1,4 @@
-"""Plans which volumes of its original a new clone gets, and on which nodes. Pure."""
+"""Plans which volumes of the original stack a new clone gets, and on which nodes. Pure."""
 
 import re
 from collections import Counter, defaultdict
@@ -107,7 +107,9 @@ def _sources(
     originals: Mapping[str, types.Service],
     specs: Sequence[types.ServiceSpec],
 ) -> dict[str, str]:
-    """The volumes of the original. They and the `originals` are keyed by their names in the clone."""
+    """Maps the name of each volume in the clone to the volume of the original stack that fills it.
+
+    `originals` has the original's services, keyed by their names in the clone."""
     own, names = partial(own_name, name, clone.source), {service.spec.name for service in originals.values()}
     sources = {
         own(each): each for each, users in services_using(snapshot).items() if users & names and "{{" not in each
@@ -122,9 +124,10 @@ def _sources(
 def _stand_ins(
     snapshot: Snapshot, service: types.Service, forms: Sequence[types.ServiceSpec]
 ) -> Iterator[tuple[str, str]]:
-    """Yields pairs of a volume's name and the name of the volume that replaces it.
+    """Yields pairs of volume names: a volume of a replica that is not ready, and the volume to copy in its place.
 
-    A clone with fewer replicas takes the volumes of a spare replica instead of those of one that is not ready."""
+    If the clone has fewer replicas than the original, a ready replica that the clone does not need supplies the
+    substitute."""
     slots, ready = set(range(1, max(map(most_replicas, forms)) + 1)), set()
     for task in filter(is_serving, snapshot.tasks.of_service(service.id)):
         node = snapshot.nodes.get(task.node_id)
@@ -136,7 +139,9 @@ def _stand_ins(
 
 
 def _mounted(specs: Sequence[types.ServiceSpec], known: Collection[str]) -> dict[str, list[types.ServiceSpec]]:
-    """The services that mount each volume. A name that depends on the node stands for all `known` ones that match."""
+    """Maps each volume name to the services that mount it.
+
+    A name whose template depends on the node expands to all matching `known` names."""
     found, known = defaultdict(list), [name for name in known if not is_superseded_volume(name)]
     for spec in specs:
         slots = [0] if replicas_of(spec) is None else range(1, max(1, most_replicas(spec), replicas_of(spec) or 0) + 1)
@@ -150,7 +155,9 @@ def _mounted(specs: Sequence[types.ServiceSpec], known: Collection[str]) -> dict
 
 
 def _named_after_stack(name: str, clone: StackCopy, own: str, volumes: Sequence[str]) -> str:
-    """The original's volume for a name that depends on the stack's, as for `./uploads` or `name: ${STACK}-data`."""
+    """Returns the original's volume that corresponds to the clone's volume `own`, or "" if there is none.
+
+    This is for volumes whose names contain the stack's name, as with `./uploads` or `name: ${STACK}-data`."""
     if clone.rehearsal_id:
         return ""  # its files were read for the original, so another name is another volume
     found = [each for each in volumes if own_name(name, clone.source, each.replace(clone.source, name)) == own]
@@ -173,7 +180,10 @@ def _needed_holders(snapshot: Snapshot, volume: str, mounting: Sequence[types.Se
 
 
 def _backup_nodes(snapshot: Snapshot, volume: str, mounting: Sequence[types.ServiceSpec]) -> list[types.Node]:
-    """The volume's node if it is up, because a directory with backups may only be there. Else the first that fits."""
+    """Chooses the node that restores the volume's backup. Returns an empty list if the volume has no backups.
+
+    The volume's own node is preferred, because a directory with backups may exist only there. If that node cannot run
+    the clone's tasks, the first node that can is chosen."""
     declared = snapshot.table(kinds.VOLUME).by_name(volume)
     if declared is None or not declared.spec.backups.target:
         return []

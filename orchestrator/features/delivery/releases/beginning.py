@@ -35,9 +35,10 @@ from orchestrator.stacks.states import has_failed
 
 
 class Submitted(NamedTuple):
-    """The result of a request: the transactions to commit, and the release to show to the caller.
+    """The result of a deployment or rollback: the transactions to commit, and the release to show to the caller.
 
-    If the request changes nothing, `release` is the stack's last one, with the lines and services of this request."""
+    If nothing changes, `is_new` is false. `release` then is the stack's last release, with this call's report lines and
+    services."""
 
     commits: Commits
     release: Release
@@ -73,7 +74,9 @@ def roll_back(
     dry_run: bool = False,
     empty: Collection[str] = (),
 ) -> Submitted:
-    """Begins a return to `target`. A dry run only gives the lines and warnings that it would get. Raises SwarmError."""
+    """Begins a rollback to the release `target`.
+
+    A dry run only returns the report lines and warnings. Raises SwarmError."""
     snapshot, release = history.snapshot, return_to(history, target, options, empty)
     trial = _try(snapshot, stack_of(history.snapshot, release), release, now, history.ids)
     if not dry_run:

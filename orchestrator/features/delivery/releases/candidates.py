@@ -1,4 +1,7 @@
-"""Adds and ends the records of rehearsals. Such a record holds the contents of a request until that is released. Pure."""
+"""Adds and ends the records of rehearsals. Pure.
+
+A record is a `Release` that holds the files of a deployment while it is rehearsed or waits for approval.
+"""
 
 from swarm.basics.errors import Conflict, SwarmError
 from swarm.basics.ids import IdSource

@@ -36,7 +36,7 @@ NODE_RETRIES = Backoff(first=2.0, maximum=30.0, attempts=6)  # 30 to 60 s, which
 class Carrier:
     """Carries out releases on the leader, and commits their transactions.
 
-    `writing` is the API's lock, so the writes of releases queue with those of its calls."""
+    `writing` is the API's write lock, so releases and API calls write one after another."""
 
     store: Store
     transactions: Transactions
@@ -70,7 +70,9 @@ class Carrier:
                 await watch.next_within(wait)
 
     async def advance(self, release_id: str) -> float:
-        """Takes all steps that are due, and raises nothing. Returns the seconds until the next look."""
+        """Takes all steps of the release that are due, and raises nothing.
+
+        Returns the seconds until it should be called again."""
         take = partial(self._take, release_id, advance)
         try:
             while (step := await self.retry(take, on=(Exception,), backoff=STEP_RETRIES)).commits:

@@ -38,7 +38,8 @@ def service_named(snapshot: Snapshot, name: str) -> Service | None:
 
 
 def captured(snapshot: Snapshot, name: str, *, without: Collection[str] = ()) -> Stack:
-    """Returns the stack as it is now, with copies of the specs that have its label.
+    """Returns the stack as it is now: copies of the specs of the services, networks, secrets and configs with its
+    label.
 
     `without` has the ids of objects to leave out."""
     current = current_objects(snapshot)
@@ -88,7 +89,7 @@ def differences(old: Stack, new: Stack, *, ignored: Collection[str] = ()) -> Ite
 
 
 def drift(released: Stack, current: Stack) -> Iterator[str]:
-    """The differences, except for restarts."""
+    """Yields the names of the objects that were changed since the release. Forced restarts are ignored."""
     released, current = deepcopy(released), deepcopy(current)
     for spec in (*released.services, *current.services):
         spec.task.force_update = 0
@@ -96,7 +97,10 @@ def drift(released: Stack, current: Stack) -> Iterator[str]:
 
 
 def source_drift(snapshot: Snapshot, source: Source) -> Iterator[str]:
-    """The drift since the last commit that served, also if later releases have made or adopted it."""
+    """Yields the names of the objects that differ from the last commit of the Git source that was deployed
+    successfully.
+
+    A difference is reported even if a later release has made it or recorded it."""
     numbers = {each.release for each in source.status.deployments}
     served = [
         each for each in snapshot.releases.of_stack(source.spec.name) if each.number in numbers and has_served(each)

@@ -1,6 +1,7 @@
-"""Takes `served` from a release whose tasks keep crashing in their first minutes, and returns it if they recover.
+"""Marks a successful release as failed if its tasks keep crashing in their first minutes, and as served again if they
+recover.
 
-Nothing rolls back for this: the deployment has ended, and the cause may lie outside of the release.
+These crashes cause no rollback: the deployment has ended, and the cause may lie outside of the release.
 """
 
 from collections.abc import Iterator
@@ -20,7 +21,7 @@ from orchestrator.stacks.states import FIRST_MINUTES, has_served
 
 
 def is_watched(snapshot: Snapshot, release: stacks.Release, now: float) -> bool:
-    """Whether `reassess` may still change a finished release."""
+    """Whether crashes, or a recovery from them, may still change the state of a finished release."""
     if release.is_crashing:
         return any(entry.name == release.failed_service for entry, _ in _running(snapshot, release))
     is_young = now < seconds_of(release.meta.updated_at) + FIRST_MINUTES
@@ -49,7 +50,9 @@ def reassess(history: ReleaseHistory, release: stacks.Release, now: float) -> No
 
 
 def _began_later(history: ReleaseHistory, release: stacks.Release, service: Service) -> bool:
-    """Whether a later release had changed the stack before the first crash. That may have broken the service's data."""
+    """Whether a later release had changed the stack before the service first crashed.
+
+    That release may have broken the service's data."""
     tasks = (each for each in history.snapshot.tasks.of_service(service.id) if each.revision_id == service.revision_id)
     crashes = (seconds_of(each.status.recorded_at) for each in filter(has_crashed, tasks))
     first = min(at for at in crashes if at > seconds_of(release.meta.updated_at))

@@ -1,4 +1,8 @@
-"""What a release does for data: it lets migrations finish, waits for old writers, and gives no database an old version."""
+"""Protects data during a release.
+
+A release lets running migrations finish, and waits until the previous writer of a volume has stopped. An automatic
+rollback does not return a database to an older version once a newer one has opened its data.
+"""
 
 from collections.abc import Collection, Iterator
 from copy import deepcopy
@@ -35,7 +39,10 @@ from orchestrator.stacks.model import Stack
 
 
 def interrupted_jobs(before: Snapshot, after: Snapshot, stack: str, pruned: Collection[str] = ()) -> list[str]:
-    """The running jobs that some changes would replace, or whose databases they would. `pruned`: names of services."""
+    """Returns the names of the stack's running jobs that the change from `before` to `after` would interrupt.
+
+    A job is interrupted if it is replaced or pruned, or if a service that it depends on or any database of the stack is
+    replaced. `pruned` has the names of the services to remove."""
     services = services_of(before, stack)
     jobs = [service for service in services if running_task(before, service) is not None]
     if not jobs:
@@ -57,9 +64,10 @@ def _is_replaced(before: Snapshot, after: Snapshot, old: types.Service) -> bool:
 
 
 def former_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.ServiceSpec) -> tuple[str, str] | None:
-    """A service of the stack that has given up data which `new` begins to write, but whose task may still run. Also the data.
+    """Finds another service of the stack whose old task may still write to data that the spec `new` begins to write.
 
-    The scheduler waits for the tasks of removed services."""
+    Returns the names of that service and of the volume or path, or None. The service's current spec no longer writes
+    there. Removed services are skipped, because the scheduler waits for their tasks."""
     gained = written_data(new) - written_data(old)
     if not gained or is_job(new):
         return None
@@ -89,7 +97,9 @@ def last_opened(snapshot: Snapshot, service: types.Service) -> types.ServiceSpec
 
 
 def _is_database(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether the service may convert its data. A renamed database is recognized by its data, before it has opened a port."""
+    """Whether a new version of the service may convert its data, as a database does.
+
+    A renamed database is recognized by its data, even before it has opened a port."""
     stack = Stack(service.spec.labels.get(STACK_LABEL, ""), services=[service.spec])
     return may_convert_data(snapshot, service) or any(
         _heir(snapshot, stack, each) for each in removed_databases(snapshot, stack.name)
@@ -97,7 +107,9 @@ def _is_database(snapshot: Snapshot, service: types.Service) -> bool:
 
 
 def _heir(snapshot: Snapshot, stack: Stack, database: types.ServiceSpec) -> types.ServiceSpec | None:
-    """The service of `stack` that is this database: by its name, or by its data if it was renamed."""
+    """Returns the service of `stack` that takes over the data of `database`, or None.
+
+    That is the service with the same name or, after a rename, another service that writes the same data."""
     if ("service", database.name) in stack.external:
         return None
     is_anonymous = not written_data(database)  # then its data stays with its name
@@ -114,15 +126,16 @@ def _heir(snapshot: Snapshot, stack: Stack, database: types.ServiceSpec) -> type
 
 
 def _ever_beside(snapshot: Snapshot, stack: str, name: str) -> set[str]:
-    """The services that are in a release together with this one."""
+    """Returns the names of all services in the stack's releases that contain the service `name`."""
     releases = ({spec.name for spec in each.contents.services} for each in snapshot.releases.named(stack))
     return {other for names in releases if name in names for other in names}
 
 
 def is_opening_data(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
-    """Whether a new version of a database is on its way, so that it is too early to say if `stack` may replace it.
+    """Whether a new version of a database is still starting, so that it is too early to say if `stack` may replace it.
 
-    If it `is_late`, only a process that has started counts."""
+    `is_late` means that the release has waited past its timeout. Then only tasks whose process has started are
+    considered."""
     for service in services_of(snapshot, stack.name):
         if service.waiting or service.stopped or is_paused(service) or not _is_database(snapshot, service):
             continue
@@ -138,7 +151,9 @@ def is_opening_data(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
 
 
 def keep_databases(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
-    """Gives the databases of `stack` the versions that have last opened their data. Returns a warning for each, by name."""
+    """Edits `stack` so that each database keeps the version that last opened its data.
+
+    Returns a warning for each, by service name."""
     warnings = {}
     for spec, opened in _downgrades(snapshot, stack):
         spec.CopyFrom(with_version(spec, opened))
@@ -151,7 +166,9 @@ def keep_databases(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
 
 
 def with_version(spec: types.ServiceSpec, opened: types.ServiceSpec) -> types.ServiceSpec:
-    """`spec` with the tasks of `opened`. It keeps its networks, so a renamed database gets its old name again."""
+    """Returns a copy of `spec` with the task spec of `opened`.
+
+    The copy keeps the networks of `spec`, so a renamed database is reached under its old name again."""
     made = deepcopy(spec)
     made.task.CopyFrom(opened.task)
     del made.task.networks[:]
@@ -160,7 +177,9 @@ def with_version(spec: types.ServiceSpec, opened: types.ServiceSpec) -> types.Se
 
 
 def fallback_of(snapshot: Snapshot, rollback: Release, entry: ReleasedService) -> types.ServiceSpec | None:
-    """The spec that a service gets if the rollback breaks it. None if it has to stay as it is."""
+    """Returns the spec that a service goes back to if the rollback breaks it.
+
+    None if the service must stay as it is."""
     service = snapshot.services[entry.id]
     if service.update_status.state == types.UPDATE_STATE_PAUSED:
         return None  # the update of another command has failed, and not the rollback
@@ -179,7 +198,8 @@ def downgrade_warnings(snapshot: Snapshot, stack: Stack) -> list[str]:
 
 
 def _downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[types.ServiceSpec, types.ServiceSpec]]:
-    """The specs of `stack` that would get the data of a database, each with the other version that has opened it."""
+    """Yields each spec of `stack` that would run on data which another version of the database has opened, with that
+    version's spec."""
     running = ((last_opened(snapshot, service), service) for service in services_of(snapshot, stack.name))
     removed = ((opened, None) for opened in removed_databases(snapshot, stack.name))
     seen: set[str] = set()
@@ -191,6 +211,8 @@ def _downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[types.Servic
 
 
 def _has_only_added(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
-    """Without a task that has run, nothing shows what happened to the data."""
+    """Whether a service without a declared role has only added to its data since the version `earlier`.
+
+    False if no task has run, because then nothing shows what happened to the data."""
     has_run = any(map(may_have_written, snapshot.tasks.of_service(service.id)))
     return has_run and role_of(snapshot, service).is_undeclared and has_only_added_since(snapshot, service, earlier)

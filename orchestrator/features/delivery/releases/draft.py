@@ -56,7 +56,8 @@ class StillHeld(InUse):
 class Draft:
     """Applies the steps of a release to a copy of the state, and collects their changes as one transaction.
 
-    It writes the lines, warnings and services of the steps into `release`. The images of services must be pinned."""
+    It records the report lines, warnings and services of the steps in `release`. The images of services must be pinned
+    to digests."""
 
     base: Snapshot
     release: Release
@@ -82,9 +83,10 @@ class Draft:
             self._check()
 
     def prune(self, stack: Stack) -> None:
-        """Removes the services that `stack` does not name, as many as fit. Raises SwarmError.
+        """Removes the services that `stack` does not name, as many as fit into the transaction. Raises SwarmError.
 
-        Once they are gone, it removes what it can of the networks, secrets and configs. That ends the pruning."""
+        Once those services are gone, a call removes the networks, secrets and configs that it can. That ends the
+        pruning."""
         current = current_objects(self.snapshot)
         try:
             with suppress(TransactionFull):
@@ -100,7 +102,7 @@ class Draft:
     def _check(self) -> None:
         """Checks the draft's transaction. If that is refused, empties the draft and raises the error.
 
-        A rollback has its images verified after the trial."""
+        A trial does not check image signatures, because the images of a rollback are verified after its trial."""
         teams = [self.release.team] if self.release.team else None
         try:
             check_transaction(self.base, self.changes, teams, has_signatures=not self.is_trial)
@@ -265,7 +267,7 @@ class Draft:
 
     @cached_property
     def _used(self) -> set[Key]:
-        """The objects that stored revisions name."""
+        """The keys of the objects, such as secrets and configs, that any stored revision of a service uses."""
         return {key for revision in self.base.revisions for key in kinds.used_by(revision.spec)}
 
     @cached_property
@@ -273,7 +275,9 @@ class Draft:
         return TaskCounts(self.base)
 
     def _has_worked(self, old: types.Service) -> bool:
-        """Whether the service may return to this revision if the rollback breaks it. That happens only once."""
+        """Whether the service may return to its version `old` if this rollback breaks it.
+
+        The version must not be known to fail. A rollback that itself undoes a rollback has no fallback."""
         failed = self.base.releases.undone_by(self.release) or Release()
         if failed.restores or failed.failed_service == old.spec.name or is_job(old.spec):
             return False
@@ -301,5 +305,7 @@ class Draft:
 
 
 def _fullness(size: int, changes: Sequence[Change]) -> float:
-    """The share of a transaction that changes of `size` bytes take."""
+    """Returns how full a transaction is with these changes of `size` bytes.
+
+    1.0 means that a limit, of bytes or of changes, is reached."""
     return max(size / TRANSACTION_BYTES, len(changes) / TRANSACTION_CHANGES)

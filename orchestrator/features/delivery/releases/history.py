@@ -1,4 +1,7 @@
-"""The releases of one stack: adds and ends them, adopts what other commands made, and forgets old ones."""
+"""The release history of one stack: adds and ends releases, and removes old ones.
+
+It also *adopts* the changes of other commands, such as `service update`: it records them as a release of their own.
+"""
 
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
@@ -73,7 +76,10 @@ class ReleaseHistory:
         return [release for release in self.releases if not is_finished(release)]
 
     def one_way_since(self, target: Release) -> Release | None:
-        """The one-way release that a return to `target` would cross. A rollback that has crossed it has opened the way."""
+        """Returns the one-way release that a rollback to `target` would undo, or None.
+
+        A release is one-way if earlier versions failed on its migrated data. It is ignored once a rollback past it has
+        succeeded."""
         found = None
         for each in self.releases:
             if each.one_way and each.services and each.number > target.number:
@@ -83,23 +89,28 @@ class ReleaseHistory:
         return found
 
     def edit(self, release: Release) -> Release:
-        """The copy of a release that `commits` stores."""
+        """Returns a copy of the release that the caller may change. `commits` then stores that copy."""
         place = [each.id for each in self.releases].index(release.id)
         if self.releases[place] is self.snapshot.releases.get(release.id):
             self.releases[place] = copy_of(release)
         return self.releases[place]
 
     def served_stack(self) -> Stack:
-        """The last release that served. Empty if none has."""
+        """Returns the stack of the last release that served (ran successfully). Empty if none has."""
         return self.as_served(self.served[-1]) if self.served else Stack(self.name)
 
     def ever_served_stack(self) -> Stack:
-        """Like `served_stack`, but a release that keeps crashing counts too: its volumes have the newest data."""
+        """Returns the stack of the last release that served, even if its tasks have kept crashing since. Empty if none
+        has served.
+
+        The volumes of a crashing release still have the newest data."""
         return self.as_served(self.ran[-1]) if self.ran else Stack(self.name)
 
     def as_served(self, release: Release) -> Stack:
-        """The stack of a release that served. Its contents also show what other releases were trying beside it, so each
-        service that it does not name has the spec that last served instead."""
+        """Returns the stack of a successful release, without the unproven changes of other releases.
+
+        A release's contents describe the whole stack, including services that other releases were updating at the time.
+        Each of those services gets the last spec that succeeded instead, unless this release deployed it too."""
         stack = stack_of(self.snapshot, release)
         earlier = [each for each in self.releases if each.number < release.number]
         served = list(filter(has_served, earlier))
@@ -117,7 +128,8 @@ class ReleaseHistory:
     def add(self, release: Release, stack: Stack) -> Release:
         """Adds `release` as the last one, with `stack` as its contents.
 
-        It supersedes the unfinished releases that have nothing left of their own."""
+        It supersedes each unfinished release whose remaining services are all in `stack`. If it prunes and is not an
+        automatic rollback, it supersedes all unfinished releases."""
         release.id, release.stack, release.state = self.ids(), self.name, stacks.RELEASE_STATE_PENDING
         release.number = self.last.number + 1 if self.releases else 1
         touched = {spec.name for spec in stack.services}
@@ -133,7 +145,9 @@ class ReleaseHistory:
         return release
 
     def written(self, release: Release, stack: Stack) -> None:
-        """Records what the stack consists of with this release."""
+        """Records that the release has written all its objects, with `stack` as the result.
+
+        Its state becomes UPDATING."""
         self.set_contents(release, stack)
         release.state = stacks.RELEASE_STATE_UPDATING
         others = {spec.name for spec in stack.services} - _vouched_by(release)
@@ -180,7 +194,8 @@ class ReleaseHistory:
     def _of_backups(self) -> Iterator[Release]:
         """Yields the releases that must be kept for restoring backups.
 
-        A restore needs the release of its set, or the next one if that has adopted the changes of other commands."""
+        A restore needs the release that ran when the backups were made. It also needs the next release, if that one
+        only recorded the changes of other commands."""
         ids = {each.release_id for volume in self.snapshot.table(kinds.VOLUME) for each in volume.backup.sets}
         restored = stack_named(self.snapshot, self.name).restore.release
         for before, release in pairwise([Release(), *self.releases]):
@@ -189,12 +204,13 @@ class ReleaseHistory:
                 yield release
 
     def _is_taken_over(self, service: Service) -> bool:
-        """Whether a command has given the service other tasks than the last release, which was superseded."""
+        """Whether the last release was superseded, and the service has a revision that this release did not give it."""
         released = {each.revision_id for each in self.last.services}
         return self.last.state == stacks.RELEASE_STATE_SUPERSEDED and service.revision_id not in released
 
     def _without_unserved(self, services: Sequence[Service]) -> Iterator[Change]:
-        """Takes back the updates that have not served."""
+        """Yields changes that return each service to its last successful revision, if its current one has not succeeded
+        yet."""
         released = {each.revision_id for each in self.served[-1].services} if self.served else set()
         for service in services:
             if service.revision_id in released:
@@ -231,7 +247,7 @@ def end(release: Release, state: stacks.ReleaseState.ValueType, error: SwarmErro
 
 
 def _vouched_by(release: Release) -> set[str]:
-    """The services whose specs have served if this release has."""
+    """Returns the names of the services whose specs are known to work if this release has succeeded."""
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return {spec.name for spec in release.contents.services}
     return named_by(release)
@@ -242,7 +258,9 @@ def saved(stored: Any, obj: Any) -> list[Change]:
 
 
 def stack_changes(snapshot: Snapshot, name: str, stack: stacks.Stack, ids: IdSource) -> list[Change]:
-    """Stores an edited copy of `stack_named`. The stack is created when it first has something to store."""
+    """Returns the changes that store `stack`, an edited copy of the stack's record.
+
+    The record is created when it first has something to store."""
     if stack.ByteSize() and not stack.id:
         stack.id, stack.spec.name = ids(), name
     return saved(snapshot.get(kinds.STACK, stack.id), stack) if stack.id else []
@@ -272,8 +290,11 @@ def forget_releases(snapshot: Snapshot, name: str) -> list[Change]:
 
 
 def forget_stack(snapshot: Snapshot, name: str) -> list[Change]:
-    """Removes the stack's history and its source, and none of its services or other objects. A clone stays isolated until the
-    leader has removed all of it."""
+    """Returns the changes that remove the stack's record, its history and its Git source, but none of its services or
+    other objects.
+
+    The record of a clone is only marked for removal. So the clone stays isolated until the leader has removed all of
+    it."""
     changes = forget_releases(snapshot, name)
     for stack in snapshot.table(kinds.STACK).named(name):
         if not stack.removing:
@@ -284,7 +305,9 @@ def forget_stack(snapshot: Snapshot, name: str) -> list[Change]:
 
 
 def reap(snapshot: Snapshot, now: float) -> Decision:
-    """Removes the files that no release has, and the stacks whose objects are all gone, as after `docker stack rm`."""
+    """Removes the stored secret and config files that no release uses, after `STAGED_FILE_LIFETIME`.
+
+    Also removes the records of stacks whose objects are all gone, as after `docker stack rm`."""
     labelled: Sequence[kinds.Kind[Any]] = (kinds.SERVICE, kinds.NETWORK, kinds.SECRET, kinds.CONFIG)
     empty = {stack.spec.name for stack in snapshot.table(kinds.STACK) if not (stack.removing or stack.copy.error)}
     empty -= {release.stack for release in snapshot.releases if not is_finished(release)}

@@ -1,6 +1,8 @@
-"""Decides which hooks of Helm a release runs. The others get their new specs without a run, as the jobs of a rollback do.
+"""Decides which Helm hooks a release runs. The other hooks get their new specs without running, as jobs do in a
+rollback.
 
-Releases install a stack until one of them has served. Each later one that adds or replaces tasks is an upgrade.
+For Helm, each release is an install until one release of the stack has succeeded. Each later release that adds or
+replaces tasks is an upgrade.
 """
 
 from collections.abc import Iterable
@@ -21,7 +23,9 @@ from orchestrator.stacks.states import has_ever_served
 
 
 def event_of(snapshot: Snapshot, stack: str, releases: Iterable[Release]) -> str:
-    """What the next release of a stack is for Helm. A clone begins with the data of an installation."""
+    """Returns the Helm event of the stack's next release: "install" or "upgrade".
+
+    For a clone it is always "upgrade", because a clone starts with the data of an installed stack."""
     if stack_named(snapshot, stack).HasField("copy"):
         return "upgrade"
     is_installed = any(has_ever_served(each) or each.state == RELEASE_STATE_PAUSED for each in releases)

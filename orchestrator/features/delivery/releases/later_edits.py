@@ -1,6 +1,7 @@
-"""Keeps what commands have changed since a release began, when that release or its rollback writes the services.
+"""Keeps the changes that commands such as `service update` have made since a release began.
 
-The release itself stays as it was submitted. So what it has kept shows as drift, like any other manual change.
+Neither that release nor its rollback overwrites them when it writes the services. The stored release stays as it was
+submitted. So the kept changes show as drift from the release, like any other manual change.
 """
 
 from collections.abc import Iterator
@@ -25,13 +26,15 @@ _FILES: tuple[Kind, ...] = ("secret", "config")
 
 
 def kept_since(release: Release) -> int:
-    """The index of the log from which the release keeps the changes of commands."""
+    """Returns the index in the Raft log after which the release does not overwrite the changes of other commands."""
     return release.keeps_edits_since or release.meta.created_index or maxsize  # a trial is not stored yet
 
 
 @dataclass
 class LaterEdits:
-    """The changes that commands have made to a release's services since it began. `stack` is what the release wants."""
+    """The changes that other commands have made to a release's services since it began.
+
+    `stack` is the release's desired state."""
 
     snapshot: Snapshot
     release: Release
@@ -50,7 +53,8 @@ class LaterEdits:
         return bool(self._services)
 
     def kept(self) -> Stack:
-        """The stack to write."""
+        """Returns the stack to write: the release's desired state, with the later changes of other commands applied to
+        it."""
         if not self.exist:
             return self.stack
         made = self._with_settings_of(self._running, self.stack)
@@ -59,7 +63,7 @@ class LaterEdits:
         return made
 
     def left_out(self, written: Stack) -> Stack:
-        """What the stack would consist of if the release had kept nothing."""
+        """Returns the stack `written` with the release's own values in place of the later changes of other commands."""
         return self._with_settings_of(self.stack, written) if self.exist else written
 
     def warnings(self) -> Iterator[str]:
@@ -72,7 +76,10 @@ class LaterEdits:
             yield f"release {self.release.number} keeps the newer content of {some_of(names, MAX_NAMED)}"
 
     def overtaken(self, before: Stack) -> str:
-        """Says who has set another value where the release differs from `before`. Empty if nobody has."""
+        """Describes a later command that gave another value to a setting which the release changes. Empty if there is
+        none.
+
+        `before` is the stack before the release."""
         for service in self._services:
             name = service.spec.name
             wanted, running = _unbound(self._wanted[name]), _unbound(self._specs[name])
@@ -90,7 +97,7 @@ class LaterEdits:
         return settings_of(commands_since(service, self._since))
 
     def _replaced_files(self) -> Iterator[tuple[Kind, FileSpec]]:
-        """The release's secrets and configs whose newer content a command has given to a service."""
+        """Yields the release's secrets and configs for which a later command has given a service newer content."""
         edited = [with_settings(ServiceSpec(), each.spec, self._settings(each)) for each in self._services]
         used = {(kind.name, each.name) for spec in edited for kind, each in kinds.references(spec.task)}
         used |= {("secret", each.name) for spec in edited for each in route_secrets(spec.routes)}

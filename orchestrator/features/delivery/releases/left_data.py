@@ -1,6 +1,7 @@
-"""Words the data that a deployment would leave behind, for the releases that no user watches. Pure.
+"""Describes the data that services would no longer see after a deployment, for releases that no user watches. Pure.
 
-A database without its files starts empty and looks healthy. So these releases stop for more than `volumes.emptying` refuses.
+A database without its files starts empty and looks healthy. So these releases stop in more cases than an interactive
+deployment does, which is checked by `volumes.emptying`.
 """
 
 from collections.abc import Collection
@@ -24,9 +25,11 @@ from orchestrator.stacks.model import Stack
 
 
 def left_data(snapshot: Snapshot, stack: Stack, *, prune: bool, empty: Collection[str] = ()) -> list[str]:
-    """A sentence for each volume that no service would mount any more, and for each path that would get an empty volume.
+    """Returns a sentence for each volume that no service would mount any more, and for each path that would get an
+    empty volume.
 
-    Unless a service is an application, also for any other mount or path that it loses. `empty`: as in `volumes.emptying`."""
+    A service that may be a database also gets a sentence for any other mount or data path that it loses. `empty` names
+    the volumes that are known to have no files."""
     current = [service.spec for service in services_of(snapshot, stack.name)]
     found, said = left_between(snapshot, current, stack.services, prune=prune), dict[str, None]()
     sources, named = set(empty), {spec.name for spec in stack.services}
@@ -60,13 +63,15 @@ def _is_risk(snapshot: Snapshot, left: LeftMount) -> bool:
 
 
 def replaced_by_rollbacks(snapshot: Snapshot, name: str) -> list[Replacement]:
-    """The paths at which earlier releases of the stack had other volumes."""
+    """Returns the mount paths at which a rollback to an earlier release of the stack would mount another volume."""
     earlier = (old.contents.services for old in snapshot.releases.of_stack(name))
     return replacements(snapshot, (each for specs in earlier for each in left_in_stack(snapshot, specs, prune=True)))
 
 
 def unwritten_volumes(snapshot: Snapshot, stack: Stack, empty: Collection[str]) -> set[str]:
-    """The volumes without files that `stack` would replace, as the specs name them."""
+    """Returns the volumes that `stack` would replace with other ones, and that have no files.
+
+    They are named as in the specs."""
     found = replacements(snapshot, left_in_stack(snapshot, stack.services, prune=True))
     written = {each.mounts.old.source for each in found if had_files(snapshot, each, empty)}
     return {each.mounts.old.source for each in found if volume_of(each.new) not in ("", volume_of(each.old))} - written

@@ -29,7 +29,9 @@ from orchestrator.features.delivery.releases.scope import taken_from, with_user
 
 
 class ReleaseOutcome(NamedTuple):
-    """The state that a release has reached, judged by its services. ROLLED_BACK means that a rollback is due."""
+    """The state that a release has reached, judged by its services.
+
+    ROLLED_BACK means that a rollback must now begin."""
 
     state: stacks.ReleaseState.ValueType = stacks.RELEASE_STATE_UPDATING
     error: SwarmError | None = None
@@ -73,7 +75,9 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Relea
 
 
 def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.ReleasedService, now: float) -> _Measured:
-    """Measures the progress of one service of the release. Raises Conflict if the service is no longer that of the release."""
+    """Measures the progress of one service of the release.
+
+    Raises Conflict if another command has removed the service or overridden the release's change."""
     service = snapshot.services.get(entry.id)
     if service is None or service.removing:
         raise Conflict(f"another command removed service {entry.name}")
@@ -123,7 +127,7 @@ def serves(snapshot: Snapshot, service: types.Service, now: float) -> bool:
 
 
 def is_broken(snapshot: Snapshot, service: types.Service, now: float) -> bool:
-    """Whether its current spec is known to fail. One that still starts neither serves nor is broken."""
+    """Whether the service's current spec is known to fail. A service that is still starting is not broken."""
     progress = measure(snapshot, service, service.update_status, now)
     return _has_failed(progress) or is_held_back(snapshot, service) or last_crash(snapshot, service, now) is not None
 
@@ -135,6 +139,7 @@ def any_rolls_back(snapshot: Snapshot, specs: Iterable[types.ServiceSpec]) -> bo
 def _rolls_back(snapshot: Snapshot, release: stacks.Release, failed: types.ServiceSpec) -> bool:
     """Whether the failure of this service rolls the release back.
 
-    Jobs have no updates, so they follow the services of their stack."""
+    A job without a failure action of its own causes a rollback if any service of the release has the failure action
+    `rollback`."""
     follows = is_job(failed) and not failed.update.failure_action
     return any_rolls_back(snapshot, release.contents.services if follows else [failed])

@@ -1,4 +1,7 @@
-"""Stores the release policy of a stack. A policy comes with its release, because its checks may need the new code."""
+"""Stores the release policy (`x-release`) of a stack.
+
+A policy is stored together with its release, because its checks may need the new code.
+"""
 
 from dataclasses import replace
 
@@ -46,8 +49,8 @@ def rehearsal_spec(policy: stacks.ReleasePolicy, flags: stacks.RehearsalSpec | N
 
 
 def set_schedule(stack: stacks.Stack, asked: stacks.ScheduledRehearsal, team: str, now: float) -> None:
-    """Sets the stack's scheduled rehearsal, which proves its backups.
+    """Sets the schedule of the rehearsal that tests whether the stack's backups can be restored.
 
-    The proof of backups gets the rights of the deployer's `team`."""
+    That rehearsal runs with the rights of the deployer's `team`."""
     since = stack.scheduled.since if stack.scheduled.cron == asked.cron else timestamp(now)
     stack.scheduled.CopyFrom(stacks.ScheduledRehearsal(cron=asked.cron, spec=asked.spec, since=since, team=team))

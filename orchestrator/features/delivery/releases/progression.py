@@ -42,7 +42,7 @@ class Advance(NamedTuple):
 
 
 def needs_leader(snapshot: Snapshot, release: Release, now: float) -> bool:
-    """Whether `advance` may change it."""
+    """Whether the leader must still call `advance` for the release: it is unfinished, or is watched for crashes."""
     if release.HasField("rehearsal"):
         return False
     return not is_finished(release) or is_watched(snapshot, release, now)
@@ -72,7 +72,9 @@ def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) 
 
 
 def give_up(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource, error: Exception) -> Advance:
-    """Ends a release whose step keeps raising this error. Nothing rolls back, because that may be the step."""
+    """Ends a release whose step keeps raising this error.
+
+    No rollback follows, because starting one may be the step that fails."""
     history = ReleaseHistory(snapshot, release.stack, ids)
     if not is_finished(release):
         kind = type(error) if isinstance(error, SwarmError) else InternalError
@@ -138,7 +140,9 @@ def _write(history: ReleaseHistory, release: Release, now: float) -> list[Change
 
 
 def _is_overtaken(history: ReleaseHistory, release: Release, stack: Stack) -> bool:
-    """Whether a command gave one of a waiting deployment's settings another value. If so, this ends the deployment."""
+    """Ends a waiting deployment as superseded if a later command gave one of its settings another value.
+
+    Returns whether it did."""
     if release.restores or not (later := LaterEdits(history.snapshot, release, stack)).exist:
         return False
     if sentence := later.overtaken(history.ever_served_stack()):
@@ -169,7 +173,9 @@ def _mark_written(history: ReleaseHistory, release: Release, result: Stack, prun
 
 
 def _is_queued(history: ReleaseHistory, release: Release) -> bool:
-    """Whether an earlier release has yet to write one of its services. It then waits for the same jobs."""
+    """Whether an earlier release has yet to write one of this release's services.
+
+    If so, this also records in `release` the jobs that the earlier release waits for."""
     for other in history.releases:
         is_ahead = other.number < release.number and other.state == stacks.RELEASE_STATE_PENDING
         if is_ahead and named_by(other) & named_by(release):
@@ -181,7 +187,8 @@ def _is_queued(history: ReleaseHistory, release: Release) -> bool:
 def _jobs_last(steps: Sequence[Step]) -> list[Step]:
     """Orders the steps of a rollback so that the updates of jobs come last.
 
-    A restored job counts as done, so a service that waits for it would otherwise start the failed version."""
+    A rollback marks a job as completed without running it. If the job came first, a service that waits for it would
+    start its failed version."""
     return sorted(steps, key=lambda step: isinstance(step, Update) and step.kind == "service" and is_job(step.spec))
 
 

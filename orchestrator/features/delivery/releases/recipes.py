@@ -1,6 +1,8 @@
-"""Remembers what the images of a stack were built from, so that a push can leave a built database alone. Pure.
+"""Records what the images of a stack were built from, so that a push does not restart a database whose image was only
+rebuilt. Pure.
 
-A lost cache or a newer base image changes the digest of a build, but not its `BuildResult.recipe`.
+A *recipe* (`BuildResult.recipe`) identifies the inputs of a build. A lost cache or a newer base image changes the
+digest of the image, but not its recipe.
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,9 +22,11 @@ _KEPT_BUILT = 500  # repositories of each stack
 
 
 def remember(snapshot: Snapshot, stack: Stack, built: Mapping[str, str], specs: Sequence[ServiceSpec]) -> None:
-    """Adds the recipes of `specs` to the stack, and drops those that no service or release needs.
+    """Records in `stack` the recipe (the build inputs) of each database image, and drops those that no service or
+    release needs.
 
-    It also records the repositories of the built images, which then belong to the stack's owner."""
+    `built` maps image digests to recipes. The repositories of the built images are recorded too, and then belong to the
+    stack's owner."""
     images = (user.image for spec in specs for user in image_users(spec.task) if user.image_digest in built)
     names = [*stack.built, *(repository_of(image, default_registry(snapshot)) for image in images)]
     stack.built[:] = list(dict.fromkeys(names))[-_KEPT_BUILT:]
@@ -37,7 +41,9 @@ def remember(snapshot: Snapshot, stack: Stack, built: Mapping[str, str], specs: 
 
 
 def keep_images(stack: Stack, built: Mapping[str, str], spec: ServiceSpec, current: ServiceSpec) -> None:
-    """Removes the digests from `spec` whose recipes are those of `current`. `plan.merged` then keeps the images."""
+    """Clears each image digest in `spec` that was built from the same inputs as the image in `current`.
+
+    `plan.merged` then keeps the current image."""
     recipes = {user.image: stack.recipes.get(user.image_digest) for user in image_users(current.task)}
     for user in image_users(spec.task):
         if user.image_digest in built and built[user.image_digest] == recipes.get(user.image):

@@ -20,10 +20,10 @@ from orchestrator.features.delivery.releases.later_edits import kept_since
 def as_rollback(
     snapshot: Snapshot, name: str, changes: list[Change], release: Release, now: float, *, ids: IdSource
 ) -> list[Change]:
-    """Turns the `changes` that write a service into its part of a rollback.
+    """Turns the `changes` that write a service into its part of a stack's rollback.
 
-    The service returns to its earlier revision with its rollback settings, and waits for no other. A job does not run.
-    A service that was removed takes its anonymous volumes back."""
+    The service returns to its earlier revision with its rollback settings, and waits for no other service. A job does
+    not run. A service that was removed gets its anonymous volumes back."""
     old = service_named(snapshot, name)
     (new,) = map(copy_of, snapshot.with_changes(changes).services.named(name))
     if old is not None:
@@ -58,9 +58,10 @@ def _has_replaced_tasks(edit: types.Edit) -> bool:
 
 
 def _why(snapshot: Snapshot, name: str, rollback: Release) -> Why:
-    """Says why a service rolls back.
+    """Returns the cause and reason to record for the rollback of a service.
 
-    If the service that failed goes back too, the others only refer to it. So `status` shows one problem."""
+    If the service that failed is rolled back too, the reasons of the others only refer to it. So `status` shows one
+    problem."""
     failed = snapshot.releases.undone_by(rollback)
     if failed is None:
         return Why()

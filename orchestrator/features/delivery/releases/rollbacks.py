@@ -1,4 +1,6 @@
-"""Adds the releases that go back: on request, after a failed release, and after a rollback that broke a service."""
+"""Adds the releases that roll a stack back: on request, after a failed release, and after a rollback that broke a
+service.
+"""
 
 from collections.abc import Collection, Iterator
 from dataclasses import replace
@@ -35,9 +37,9 @@ _SETTLED = (stacks.RELEASE_STATE_SERVED, stacks.RELEASE_STATE_FAILED, stacks.REL
 def return_to(
     history: ReleaseHistory, target: Release, options: ReleaseOptions, empty: Collection[str] = ()
 ) -> Release:
-    """Adds the release that returns the whole stack to `target`, because a user asks for it.
+    """Adds the release that rolls the whole stack back to `target`, because a user asks for it.
 
-    `empty`: as in `volumes.emptying`."""
+    `empty` names the volumes that are known to have no files."""
     stack = history.as_served(target)
     own = {spec.name for spec in (*stack.secrets, *stack.configs)}
     kept = {key for revision in history.snapshot.revisions for key in kinds.named_by(revision.spec.task)}
@@ -51,7 +53,10 @@ def return_to(
 
 
 def undo(history: ReleaseHistory, failed: Release, error: SwarmError) -> None:
-    """Ends a deployment. The services that it has touched return to what they ran just before, if there is a way back."""
+    """Ends a failed deployment, and adds a rollback that returns the services it touched to what they ran just before.
+
+    No rollback follows if no release has succeeded, if the deployment changed nothing, or if a one-way release is in
+    the way."""
     stack, earlier = history.ever_served_stack(), [each for each in history.releases if each.number < failed.number]
     before = next((each for each in reversed(earlier) if each.state in _SETTLED), Release())
     since = next(each for each in history.releases if each.number > before.number).meta.created_index
@@ -74,7 +79,8 @@ def undo(history: ReleaseHistory, failed: Release, error: SwarmError) -> None:
 def _has_written(snapshot: Snapshot, failed: Release, before: Release, since: int) -> bool:
     """Whether the failed release has made new revisions, or differs from the release `before`.
 
-    The releases that it has superseded count too. They began at the index `since`."""
+    The revisions of the releases that it superseded are included. `since` is the log index at which the first of those
+    began."""
     revisions = filter(None, (snapshot.revisions.get(entry.revision_id) for entry in failed.services))
     has_new_tasks = any(revision.meta.created_index >= since for revision in revisions)
     return has_new_tasks or any(differences(stack_of(snapshot, before), stack_of(snapshot, failed)))
@@ -83,7 +89,8 @@ def _has_written(snapshot: Snapshot, failed: Release, before: Release, since: in
 def _keep_later_versions(history: ReleaseHistory, stack: Stack, spared: Collection[str], since: int) -> Iterator[str]:
     """Puts into `stack` the versions that services ran after the rollback's target. Yields the names of those services.
 
-    These are manual repairs, and the working parts of a release that was not undone. No release that has served has them."""
+    These versions are manual repairs, or the working parts of a failed release that was not rolled back. No successful
+    release contains them."""
     snapshot, running = history.snapshot, by_name(captured(history.snapshot, history.name), "service")
     specs, gone = by_name(stack, "service"), [spec for spec in stack.services if spec.name not in running]
     for service in services_of(snapshot, history.name):
@@ -101,7 +108,10 @@ def _keep_later_versions(history: ReleaseHistory, stack: Stack, spared: Collecti
 
 
 def recover(history: ReleaseHistory, rollback: Release, error: SwarmError, broken: Collection[str]) -> None:
-    """Ends a rollback. The `broken` services get the specs again that worked before it, for example with a new password."""
+    """Ends a rollback that broke services, and adds a release that returns the `broken` ones to the specs that worked
+    before it.
+
+    For example, a database may accept only the new password."""
     snapshot, stack = history.snapshot, stack_of(history.snapshot, rollback)
     release = _going_back(rollback, undoing(rollback, _asked_by(rollback)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
     specs, recovered = {spec.name: spec for spec in stack.services}, list[str]()
@@ -118,7 +128,10 @@ def recover(history: ReleaseHistory, rollback: Release, error: SwarmError, broke
 
 
 def _untouched(history: ReleaseHistory, release: Release, named: Collection[str]) -> set[str]:
-    """The services that a release has neither `named` nor begun to prune, and those that later releases have taken."""
+    """Returns the names of the services that undoing `release` must leave alone.
+
+    These are the services that are not in `named` and that the release does not prune, and those that a later release
+    has taken over."""
     taken, untouched = taken_from(release, history.releases), set()
     for service in services_of(history.snapshot, history.name):
         name, is_older = service.spec.name, service.meta.created_index < release.meta.created_index
@@ -129,7 +142,9 @@ def _untouched(history: ReleaseHistory, release: Release, named: Collection[str]
 
 
 def _has_removed(release: Release, name: str) -> bool:
-    """Whether the release removes a service that was there before it, if it has not yet."""
+    """Whether the release has removed the service `name`, or will remove it.
+
+    The service must have existed before the release."""
     if release.state == stacks.RELEASE_STATE_PENDING and not release.pruning:
         return False
     return all(spec.name != name for spec in release.contents.services)
@@ -147,7 +162,8 @@ def _keep_objects_of_others(history: ReleaseHistory, failed: Release, stack: Sta
 
 
 def undoing(failed: Release, options: ReleaseOptions) -> ReleaseOptions:
-    """The options for a rollback that undoes only this release, and not what commands have changed since it began."""
+    """Returns the options for a rollback that undoes only the release `failed`, and keeps what other commands have
+    changed since it began."""
     return replace(options, keeps_edits_since=kept_since(failed))
 
 

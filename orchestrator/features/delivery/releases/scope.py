@@ -1,4 +1,8 @@
-"""Which services a release touches. It undoes, supersedes and prunes no others, so releases of one stack can overlap."""
+"""Says which services a release touches.
+
+A release undoes, supersedes and prunes only those services, so several releases of one stack can run at the same
+time.
+"""
 
 from collections.abc import Collection, Iterable, Iterator
 
@@ -12,26 +16,33 @@ from orchestrator.stacks.model import KINDS, Kind, Stack
 
 
 def named_by(release: Release) -> set[str]:
-    """The services that it has written, or will write. Its contents also have the others once it is written."""
+    """Returns the names of the services that the release has written, or will write.
+
+    Once the release is written, its `contents` cannot tell: they then list the stack's other services too."""
     if release.state == stacks.RELEASE_STATE_PENDING:
         return {spec.name for spec in release.contents.services}
     return {entry.name for entry in release.services}
 
 
 def changed_by(release: Release) -> set[str]:
-    """The services that decide its outcome, as far as that is known."""
+    """Returns the names of the services that the release changes, and whose updates therefore decide its outcome.
+
+    For a pending release that is not known yet, so all its services are returned."""
     if release.state == stacks.RELEASE_STATE_PENDING:
         return named_by(release)
     return {entry.name for entry in release.services if entry.decides}
 
 
 def taken_from(release: Release, releases: Iterable[Release]) -> dict[str, int]:
-    """Maps each service that a later release names to the number of that release."""
+    """Maps each service that a later release deploys to the number of that release."""
     return {name: later.number for later in releases if later.number > release.number for name in named_by(later)}
 
 
 def wanted_by(snapshot: Snapshot, release: Release) -> Stack:
-    """The stack of a stored release. What came after the release counts as external, so that it is not pruned."""
+    """Returns the stack that a stored release should produce.
+
+    Objects that were created after the release began are marked as external, so that the release does not prune
+    them."""
     stack = stack_of(snapshot, release)
     if not release.pruning:
         return stack
@@ -61,7 +72,9 @@ def spare(snapshot: Snapshot, stack: Stack, names: Collection[str]) -> None:
 
 
 def keep_objects(snapshot: Snapshot, stack: Stack, spec: ServiceSpec) -> None:
-    """Makes the objects that a stored spec uses external, if `stack` lacks them."""
+    """Marks the networks, secrets and configs that `spec` uses as external in `stack`, if `stack` lacks them.
+
+    So they are not pruned."""
     for kind, name in _used_by(snapshot, spec):
         if all(each.name != name for each in stack.specs(kind)) and (kind, name) not in stack.external:
             stack.external.append((kind, name))

@@ -1,6 +1,6 @@
-"""The one way from a change to production.
+"""Every change of a stack passes through this package on its way to production.
 
-Each deployment, push, image update and rollback is a numbered request of its stack. `states` says how one moves, and a
-`ledger` holds those of a stack. `deploying` and `rollbacks` begin them, and `approval` decides whether one may be released.
-Only `keeping` does I/O.
+Each deployment, push, image update and rollback is a numbered *request* of its stack. `states` says how a request
+changes its stage, and a `ledger` holds the requests of one stack. `deploying` and `rollbacks` begin requests, and
+`approval` decides whether one may be released. Only `keeping` does I/O.
 """

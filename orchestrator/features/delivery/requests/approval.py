@@ -1,4 +1,4 @@
-"""Decides whether a request that has its contents is released, or waits for a user's approval. Pure."""
+"""Decides whether a submitted deployment is released, or waits for a user's approval. Pure."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -32,9 +32,9 @@ _MAX_USES = MAX_ERROR // 2  # characters; the request waits again for the uses t
 
 
 def conclude(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
-    """Ends a rehearsal that has taken its last stage, or makes it wait for approval. Returns the transactions.
+    """Ends a rehearsal that has finished its last stage, or makes it wait for approval. Returns the transactions.
 
-    It edits `rehearsal`, whose `error` says why there is no way back. Raises SwarmError."""
+    It edits `rehearsal`. If `rehearsal.error` is set, it says why the rehearsed rollback failed. Raises SwarmError."""
     ledger, state = Ledger(snapshot, rehearsal.stack), rehearsal.rehearsal
     request, risk = ledger.get(rehearsal.request), rehearsal.error
     if request.trigger in UNATTENDED:
@@ -54,9 +54,10 @@ def conclude(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) 
 def approve(
     snapshot: Snapshot, name: str, number: int, now: float, *, ids: IdSource, options: ReleaseOptions
 ) -> Submitted:
-    """Approves a waiting request, so that its rehearsal or its release can begin.
+    """Approves a waiting request, so that its rehearsal or its release can begin. Raises SwarmError.
 
-    The approval covers only what the request waits for, so it may wait again. The result is a rehearsal. Raises SwarmError."""
+    The approval covers only the reasons for which the request waits now, so it may wait again. The `release` of the
+    result is the record of a rehearsal."""
     ledger = Ledger(snapshot, name)
     request = ledger.get(number)
     if request.stage != StackRequest.STAGE_WAITING:
@@ -87,7 +88,10 @@ def approve(
 
 
 def newer_changes(request: StackRequest, changed: Sequence[str]) -> list[str]:
-    """A reason to wait, if users have `changed` what the request would overwrite. Raises Conflict for an image update."""
+    """Returns a reason to wait for approval if the request would overwrite services that users have `changed`.
+    Otherwise returns none.
+
+    An image update does not wait: for it, this raises Conflict."""
     if changed and request.trigger == StackRequest.TRIGGER_IMAGE:
         raise Conflict("the stack was changed meanwhile, so the image is rehearsed again")
     if changed:
@@ -97,7 +101,9 @@ def newer_changes(request: StackRequest, changed: Sequence[str]) -> list[str]:
 
 
 def unapproved_uses(snapshot: Snapshot, request: StackRequest, stack: Stack) -> list[str]:
-    """The things of others that a push without a team would newly use, as many as one reason has room for."""
+    """Lists what a Git push would newly use outside its own stack, and so needs an administrator's approval for.
+
+    This applies only to stacks that no team owns. The list has only as many entries as fit into one error message."""
     if request.trigger != StackRequest.TRIGGER_PUSH or snapshot.teams.owner_of(stack.name):
         return []
     specs = [(kind, spec) for kind in KINDS for spec in stack.specs(kind)]
@@ -106,7 +112,8 @@ def unapproved_uses(snapshot: Snapshot, request: StackRequest, stack: Stack) -> 
 
 
 def hold(snapshot: Snapshot, request: StackRequest, record: Release, risks: list[str], uses: Sequence[str]) -> None:
-    """Makes the request wait for approval, and records its `unapproved_uses` and the risks as the reason.
+    """Makes the request wait for approval, and records as the reason the `risks` and the `uses` of objects outside its
+    stack.
 
     An approval then accepts these, and no change that comes after them."""
     lacking = [f"it would newly use {', '.join(uses)}, and a push needs an administrator's approval for that"]
@@ -118,7 +125,9 @@ def hold(snapshot: Snapshot, request: StackRequest, record: Release, risks: list
 
 
 def _release(ledger: Ledger, record: Release, risks: list[str], now: float, ids: IdSource) -> Commits:
-    """Ends the record as passed, unless it has to wait. The commits begin its release, if one follows."""
+    """Marks the rehearsal's record as passed, or makes it wait for approval.
+
+    Returns the transactions that begin its release, if one follows."""
     snapshot, state = ledger.snapshot, record.rehearsal
     commits: Commits = []
     if not state.spec.only:

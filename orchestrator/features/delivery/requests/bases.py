@@ -1,4 +1,8 @@
-"""Notices if users change a stack while a request is on its way. Its release would undo that. Pure."""
+"""Detects changes that users make to a stack while a deployment is built, rehearsed or waits for approval. Pure.
+
+The deployment's release would undo those changes. So each request records its *base*: a checksum of each service's
+spec.
+"""
 
 from collections.abc import Iterable
 from copy import deepcopy
@@ -21,9 +25,10 @@ def rebase(snapshot: Snapshot, name: str, request: StackRequest) -> None:
 
 
 def changed_since(snapshot: Snapshot, request: StackRequest, stack: Stack, *, prune: bool) -> list[str]:
-    """Returns the names of the services that users have changed since the request's base was recorded.
+    """Returns the names of the services that users have changed since the request recorded their checksums in `base`.
 
-    It checks the services of `stack`, or with `prune` all services. Earlier requests and automatic rollbacks do not count."""
+    It checks the services of `stack`, or with `prune` all services. Changes by earlier requests and automatic rollbacks
+    are ignored."""
     if not request.base:
         return []
     running = captured(snapshot, stack.name).services

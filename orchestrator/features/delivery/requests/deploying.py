@@ -1,4 +1,4 @@
-"""Begins the requests that deploy. Pure."""
+"""Begins deployments: `stack deploy`, Git pushes and image updates. Pure."""
 
 from collections.abc import Collection
 from copy import deepcopy
@@ -43,9 +43,10 @@ def deploy(
     trigger: StackRequest.Trigger.ValueType = StackRequest.TRIGGER_DEPLOY,
     empty: Collection[str] = (),
 ) -> Submitted:
-    """Submits a stack from `clones.settings.as_deployed`. The result may be a rehearsal. Raises SwarmError.
+    """Begins the deployment of a stack that `clones.settings.prepare_stack` has returned. Raises SwarmError.
 
-    An image update names the request that it retries in `options.request`. `empty`: as in `volumes.emptying`."""
+    The result is a release, or the record of a rehearsal. An image update names the request that it retries in
+    `options.request`. `empty` names the volumes that are known to have no files."""
     is_attended = trigger not in UNATTENDED and not request.rehearse.only
     if is_attended and not (request.leaves_data or request.rehearse.leaves_data):
         _check_nothing_emptied(snapshot, stack, empty, prune=bool(options.pruning))
@@ -128,7 +129,8 @@ def _begin(
 
 
 def submitted(ledger: Ledger, request: StackRequest, made: Submitted, ids: IdSource) -> Submitted:
-    """Stores the request together with what it has made."""
+    """Links the request to the release or rehearsal in `made`, and returns `made` with transactions that also store the
+    request."""
     if made.release.HasField("rehearsal"):
         request.rehearsal_id = made.release.id
     else:
@@ -141,7 +143,9 @@ def submitted(ledger: Ledger, request: StackRequest, made: Submitted, ids: IdSou
 def abandon(
     snapshot: Snapshot, name: str, reason: str, now: float, *, ids: IdSource, options: ReleaseOptions
 ) -> list[Change]:
-    """Records a deployment that was never accepted. It supersedes nothing, and creates no stack."""
+    """Records a deployment that the managers never accepted as a failed request.
+
+    It supersedes no other request, and creates no stack."""
     ledger = Ledger(snapshot, name)
     move(ledger.add(StackRequest.TRIGGER_DEPLOY, options, now), StackRequest.CAUSE_REFUSED, reason)
     return [*chain(*ledger.commits(ids))] if snapshot.releases.named(name) else []
@@ -160,7 +164,7 @@ def _entry(
 
 
 def _supersede(ledger: Ledger, request: StackRequest, names: set[str], *, prune: bool) -> None:
-    """Ends the earlier requests for the same services. A request that prunes is about all services."""
+    """Ends the earlier requests for the same services. A request that prunes overlaps with every other request."""
 
     def overlaps(earlier: Release) -> bool:
         return prune or bool(earlier.pruning) or any(spec.name in names for spec in earlier.contents.services)

@@ -1,4 +1,4 @@
-"""Says what each request waits for."""
+"""Lists the deployments and rollbacks of a stack for users, and says what each one waits for."""
 
 from collections.abc import Iterator
 

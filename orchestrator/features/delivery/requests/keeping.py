@@ -1,4 +1,7 @@
-"""The leader's loop that stores the stage of each open request, so that it outlives its rehearsal and its release."""
+"""The leader's loop that stores the stage of each open request.
+
+So the stage is still known after its rehearsal and release are removed.
+"""
 
 import asyncio
 from contextlib import suppress
@@ -12,9 +15,9 @@ from orchestrator.stacks.states import OPEN_STAGES
 
 
 async def keep_requests(carrier: Carrier) -> None:
-    """Stores the current stage of each open request when releases, stacks or sources change.
+    """Stores the current stage of each open request when releases, stacks or sources change. Runs until cancelled.
 
-    Runs until cancelled. Readers need not wait for it, because a ledger is always up to date."""
+    Readers need not wait for this loop, because a `Ledger` computes the current stages itself."""
     with carrier.store.changes(kinds.RELEASE, kinds.STACK, kinds.SOURCE) as watch:
         async for _ in watch:
             for stack in carrier.store.snapshot().table(kinds.STACK):

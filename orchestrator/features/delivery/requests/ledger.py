@@ -24,11 +24,10 @@ KEPT_REQUESTS = 20  # the newest of each stack, besides the open ones
 
 
 class Ledger:
-    """A working copy of one stack's requests and source, up to date with its releases.
+    """A working copy of one stack's requests (deployments and rollbacks) and Git source, up to date with its releases.
 
-    Callers `move` its `requests` and edit its `source`, and then store the result with `commits`.
-
-    `running`: the ids of the source's deployments whose processes run, if the caller knows them."""
+    Callers change `requests` with `move`, edit `source`, and then store the result with `commits`. `running` has the
+    ids of the source's deployments whose processes still run, if the caller knows them."""
 
     def __init__(self, snapshot: Snapshot, name: str, running: Collection[str] | None = None) -> None:
         self.snapshot, self.name, self._running = snapshot, name, running
@@ -61,13 +60,16 @@ class Ledger:
         return f"request {request.number} began"
 
     def supersede(self, is_overtaken: Callable[[Release], bool], reason: str) -> None:
-        """Ends the chosen ones among the rehearsals that may still become a release. Their requests follow."""
+        """Ends each rehearsal that may still become a release and for which `is_overtaken` is true.
+
+        `commits` then ends its request too."""
         for rehearsal in map(copy_of, filter(is_overtaken, open_rehearsals(self.snapshot, self.name))):
             candidates.fail(rehearsal, Conflict(reason))
             self._ended.append(Update(rehearsal))
 
     def commits(self, ids: IdSource, decided: Commits | None = None) -> Commits:
-        """The `decided` transactions. The last one also stores the requests and the source as they then are."""
+        """Returns the `decided` transactions, with the resulting state of the requests and the source added to the last
+        one."""
         *earlier, last = decided or [[]]
         after = self.snapshot.with_changes(merge_changes([*chain(*earlier), *last, *self._ended]))
         self._settle(after)

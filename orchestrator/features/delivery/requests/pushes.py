@@ -1,4 +1,7 @@
-"""Derives the deployments of a source from their requests. Clients read those. Pure."""
+"""Derives the list of deployments in the status of a Git source from the stack's requests.
+
+Clients read that list. Pure.
+"""
 
 from collections.abc import Callable, Collection, Mapping
 
@@ -85,7 +88,7 @@ def _report(rehearsal: stacks.Release, log: str) -> str:
 def _compare_with_current(source: Source, releases: Mapping[int, stacks.Release]) -> None:
     """Marks the source's newest deployment as served or superseded, depending on the release that runs now.
 
-    The newest commit is served for as long as its release runs, and again if a user returns to it."""
+    The deployment has the state SERVED for as long as its release runs, and again if a user rolls back to it."""
     newest = source.status.deployments[0]
     same = [each.release for each in source.status.deployments if each.release and each.inputs == newest.inputs]
     current = own = releases.get(same[0] if same and newest.state == Deployment.ROLLED_BACK else newest.release)
@@ -125,9 +128,10 @@ def _never_again(source: Source, deployment: Deployment) -> None:
 
 
 def may_release(snapshot: Snapshot, source: Source, names: Collection[str]) -> bool:
-    """Whether a commit whose files the managers have not seen may release one of the services in `names`.
+    """Whether a commit that is not built yet may deploy one of the services in `names`.
 
-    The managers assume that it has the services of the source's last release."""
+    The managers have not seen its Compose files, so they assume that it has the services of the source's last
+    release."""
     own = [each for each in snapshot.releases.of_stack(source.spec.name) if each.actor.user == user_of(source)]
     named = {each.name for release in own[-1:] for each in release.services or release.contents.services}
     return source.spec.prune or not named or not named.isdisjoint(names)

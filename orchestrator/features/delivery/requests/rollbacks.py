@@ -1,4 +1,4 @@
-"""A user's rollback: whether it goes out, and to which release. Pure."""
+"""Decides whether a user's `stack rollback` changes anything, and to which release it returns. Pure."""
 
 from collections.abc import Collection, Iterable
 from copy import deepcopy
@@ -56,9 +56,11 @@ def roll_back(  # noqa: C901
     if_failed: bool = False,
     empty: Collection[str] = (),
 ) -> Submitted:
-    """Returns to release `number`, or with 0 to the last one that served. Raises SwarmError.
+    """Rolls the stack back to release `number`. With 0, it returns to the previous successful release. Raises
+    SwarmError.
 
-    `if_failed`: only if the last release is a deployment that has not served. `empty`: as in `volumes.emptying`."""
+    With `if_failed`, it rolls back only if the last release is a deployment that has not succeeded. `empty` names the
+    volumes that are known to have no files."""
     if number and if_failed:
         raise InvalidArgument("--if-failed returns to what ran before the failed release; give it without --to")
     beginning.check_size(snapshot, Stack(name))
@@ -121,7 +123,10 @@ def _is_own_unserved(ledger: Ledger, history: ReleaseHistory, user: str) -> bool
 
 
 def _is_disarmed(ledger: Ledger, history: ReleaseHistory, user: str, now: float, *, if_failed: bool) -> bool:
-    """Whether a rollback without a target changes nothing."""
+    """Whether a rollback that names no release must leave the stack as it is.
+
+    That is so if another command has superseded the user's deployment, or if the user's failed deployment left nothing
+    to undo. With `if_failed`, it is also so if no failed deployment is left to undo."""
     snapshot, last = history.snapshot, history.last
     if last.state == stacks.RELEASE_STATE_SUPERSEDED and _is_last_deployer(ledger, history, user):
         return True  # what runs is the change of another command
@@ -134,7 +139,9 @@ def _is_disarmed(ledger: Ledger, history: ReleaseHistory, user: str, now: float,
 
 
 def _follows_own_failure(ledger: Ledger, history: ReleaseHistory, user: str, now: float) -> bool:
-    """Whether this is the second half of `deploy || rollback`. It is a request too, so the next rollback goes out."""
+    """Whether this rollback is the second half of `deploy || rollback`, and the failed deployment left nothing to undo.
+
+    This rollback then becomes the user's last request, so a second rollback does take effect."""
     own = _own_request(ledger, user)
     if record := record_of(ledger.snapshot, ledger.name, own):
         own = with_shared_outcome(ledger.snapshot, ledger.name, own)
@@ -162,7 +169,10 @@ def _numbered(history: ReleaseHistory, number: int) -> Release:
 
 
 def _joined(history: ReleaseHistory) -> Release | None:
-    """The release to which a `service rollback` is taking the stack. As a manual change, it would be undone instead."""
+    """Returns the release to which a user's running `service rollback` is taking the stack, or None.
+
+    The stack's rollback takes the same target. Otherwise it would treat the `service rollback` as a manual change, and
+    undo it."""
     if history.unfinished or not history.served or history.served[-1] is not history.last:
         return None
     services, last = services_of(history.snapshot, history.name), history.last
@@ -174,7 +184,9 @@ def _joined(history: ReleaseHistory) -> Release | None:
 
 
 def _unreached(history: ReleaseHistory, rollback: Release) -> Release | None:
-    """The target of a rollback, if a service that it has kept still runs something else."""
+    """Returns the target of `rollback` if a service that it left on a newer version still differs from that target.
+
+    Otherwise None."""
     target = next((each for each in history.served if each.number == rollback.restores), None)
     if target is None or not rollback.kept:
         return None
@@ -186,9 +198,10 @@ def _unreached(history: ReleaseHistory, rollback: Release) -> Release | None:
 
 
 def _previous(history: ReleaseHistory, now: float, *, undoes_last: bool) -> Release | None:
-    """Chooses the target of a rollback that names no release. Returns None if the stack is going back already.
+    """Chooses the target of a rollback that names no release. Returns None if the stack is rolling back already.
 
-    It skips what was rolled back, unless it only `undoes_last`: a failed deployment gives way to what served before it."""
+    Releases that a user has rolled back are skipped, except with `undoes_last`. Then the rollback only undoes a failed
+    deployment, and returns to the last successful release before it."""
     current, served = history.last, [each for each in history.served if each is not history.last]
     if current.restores and not has_outcome(current):
         kept = (each for each in services_of(history.snapshot, history.name) if each.spec.name in current.kept)
@@ -220,7 +233,9 @@ def _previous(history: ReleaseHistory, now: float, *, undoes_last: bool) -> Rele
 
 
 def _was_rolled_back(history: ReleaseHistory, release: Release) -> bool:
-    """Whether a user has undone the release, or the version of one of its services. A rollback that failed does not count."""
+    """Whether a user has rolled back the release, or the version of one of its services.
+
+    A rollback that failed is ignored."""
     later = (each for each in history.releases if each.number > release.number)
     asked = (each for each in later if each.source == stacks.RELEASE_SOURCE_ROLLBACK)
     if rollbacks := [each for each in asked if each.restores < (release.restores or release.number)]:
@@ -243,7 +258,7 @@ def _has_tasks_of(release: Release, specs: Iterable[ServiceSpec]) -> bool:
 def staying(snapshot: Snapshot, name: str) -> Submitted:
     """Returns the result of a rollback that changes nothing.
 
-    A release that restores itself tells the client that nothing has gone back."""
+    A result whose `restores` is its own number tells the client that nothing was rolled back."""
     last = copy_of(snapshot.releases.of_stack(name)[-1])
     del last.warnings[:]
     if last.source != _AUTOMATIC and (has_outcome(last) or not last.restores):

@@ -68,7 +68,8 @@ RULES = {
 def move(request: Request, cause: Cause, detail: str = "", at: float = 0.0) -> None:
     """Moves the request to the stage that `RULES` gives for `cause`, and schedules a retry if the rule allows one.
 
-    It edits the request in place. A retry counts from the wall-clock time `at`. Repeating a cause changes only the detail."""
+    It edits the request in place. The retry's delay starts at the wall-clock time `at`. Repeating a cause changes only
+    the detail."""
     rule = RULES[cause]
     if cause != request.cause and request.stage in rule.after:
         request.stage, request.cause = rule.stage, cause
@@ -84,7 +85,9 @@ def move(request: Request, cause: Cause, detail: str = "", at: float = 0.0) -> N
 
 
 def is_unsubmitted(request: Request) -> bool:
-    """Whether the managers have yet to get the contents of its next attempt."""
+    """Whether the request is queued, building, or waiting for a retry.
+
+    The managers then do not have the files of its next attempt yet."""
     return request.stage in UNSUBMITTED or request.HasField("retry_at")
 
 
@@ -96,7 +99,7 @@ def record_of(snapshot: Snapshot, name: str, request: Request) -> Release | None
 
 
 def follow(snapshot: Snapshot, name: str, request: Request) -> None:
-    """Moves the request by what has become of its rehearsal or release."""
+    """Updates the request's stage from the current state of its rehearsal or release."""
     if (rehearsal := snapshot.releases.get(request.rehearsal_id)) and has_served(rehearsal):
         request.release = rehearsal.rehearsal.released_as
     if record := record_of(snapshot, name, request):
@@ -106,9 +109,10 @@ def follow(snapshot: Snapshot, name: str, request: Request) -> None:
 
 
 def with_shared_outcome(snapshot: Snapshot, name: str, request: Request) -> Request:
-    """Returns a copy of the request, with the stage of the release that it shares if it changed nothing.
+    """Returns a copy of the request. If the request changed nothing, the copy has the stage of the release that
+    deployed the same files.
 
-    A request that changed nothing waits for the release that has its files."""
+    So a repeated deployment waits for that release, and succeeds or fails with it."""
     found = deepcopy(request)
     if found.stage == Request.STAGE_UNCHANGED:
         found.stage = Request.STAGE_RELEASING

@@ -1,7 +1,7 @@
-"""Keeps the workspaces of followed repositories between their polls, within one budget.
+"""Keeps the workspaces (Git checkouts) of followed repositories between their polls, within one disk budget.
 
-A workspace that a process uses stays. Those of queued deployments get the room that is left, and then the idle ones.
-Whatever does not fit is fetched again.
+A workspace that a process uses always stays. The workspaces of queued deployments get the space that is left, and then
+the idle ones do. A workspace that does not fit is emptied, and its files are fetched again.
 """
 
 import shutil
@@ -27,7 +27,7 @@ class Workspaces:
 
     @contextmanager
     def lent(self, source_id: str) -> Iterator[SourceWorkspace]:
-        """Yields a workspace that nobody else has."""
+        """Yields the source's workspace, or a new one, for the caller's exclusive use during the block."""
         workspace = self._idle.pop(source_id, None) or SourceWorkspace(self._directory)
         self._lent.append(workspace)
         try:
@@ -40,9 +40,9 @@ class Workspaces:
 
     @contextmanager
     def queued(self, workspace: SourceWorkspace) -> Iterator[None]:
-        """Marks a lent workspace as waiting, so that its space may be freed.
+        """Marks a workspace as waiting for its deployment during the block, so that its space may be freed.
 
-        No process uses it in this block. It is empty afterwards if there was no room for it."""
+        No process may use the workspace in the block. It is empty afterwards if the budget had no room for it."""
         self._queued.append(workspace)
         try:
             self._trim()
@@ -51,7 +51,9 @@ class Workspaces:
             self._queued.remove(workspace)
 
     async def run(self) -> None:
-        """Removes a workspace with its source, and all of them when this manager stops leading."""
+        """Removes the workspace of each source that is removed, until cancelled.
+
+        Removes all idle workspaces when this manager stops leading."""
         self._is_leading = True
         try:
             with self._store.changes(kinds.SOURCE) as watch:
@@ -64,7 +66,8 @@ class Workspaces:
     def _trim(self) -> None:
         """Frees the queued and idle workspaces that exceed the disk budget.
 
-        The workspaces with the newest commits stay. One that is in memory never does."""
+        Of the idle workspaces, those with the newest commits stay. A queued or idle workspace on a tmpfs is always
+        freed."""
         sources = self._store.snapshot().table(kinds.SOURCE)
         sizes = {each: each.bytes_on_disk for each in (*self._lent, *self._idle.values())}
         room = min(MAX_BYTES, (shutil.disk_usage(self._directory).free + sum(sizes.values())) * MAX_SHARE)

@@ -1,8 +1,10 @@
-"""Decides which commits become requests. Each function edits the `Ledger` of the source's stack. Pure.
+"""Decides which commits of a followed repository are deployed. The functions that record edit the stack's `Ledger`.
+Pure.
 
 The newest deployment of a source always stands for the newest contents of its path. Deployments are compared by their
-*inputs*, not by their commits. So a commit that changes only other directories deploys nothing, and neither an amended commit
-nor a force push brings back what was rolled back.
+*inputs*, not by their commits. The inputs are the Git tree of the path, the names of the Compose files, the profiles
+and the variables. So a commit that changes only other directories deploys nothing. Neither an amended commit nor a
+force push brings back what was rolled back.
 """
 
 import hashlib
@@ -33,7 +35,10 @@ _CAUSES = {  # by the exit code; invalid files stay invalid, so they are not ret
 
 
 def is_due(source: Source, now: float) -> bool:
-    """Whether the newest commit is deployed even if it is not new."""
+    """Whether the newest commit must be deployed even if it is not new.
+
+    That is so for the first deployment, after a sync or a change of settings, after an interruption, and when a retry
+    is due."""
     last = next(iter(source.status.deployments), None)
     if last is None or last.generation != source.spec.generation or last.state == Deployment.INTERRUPTED:
         return True
@@ -48,7 +53,9 @@ def next_poll(source: Source, last: float) -> float:
 
 
 def note_poll(ledger: Ledger, polled: Polled, new_id: str, now: float) -> None:
-    """Adds a deployment with `new_id` if the poll calls for one."""
+    """Records the result of a poll in the source.
+
+    Adds a deployment with the id `new_id` if the files have changed or a deployment is due."""
     source, status, request = ledger.source, ledger.source.status, ledger.push
     status.error, status.generation = polled.error[:MAX_ERROR], source.spec.generation
     status.known_hosts = polled.known_hosts or status.known_hosts
@@ -87,7 +94,9 @@ def _inputs(spec: SourceSpec, tree: str) -> str:
 
 
 def note_exit(ledger: Ledger, code: int, error: str, now: float) -> None:
-    """Records that the process of the newest deployment has exited. If it has submitted its request, this changes nothing."""
+    """Records that the process of the newest deployment has exited.
+
+    Changes nothing if the process has already submitted the stack to the managers."""
     request = ledger.push
     if request.stage == StackRequest.STAGE_BUILDING:
         if not code:

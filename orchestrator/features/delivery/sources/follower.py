@@ -1,8 +1,8 @@
-"""The leader's loop that follows repositories.
+"""The leader's loop that polls Git repositories and deploys their new commits.
 
-Each source has a task, which polls and deploys in turn. A change of its spec restarts that, except for a sync
-while the newest commit builds or is rehearsed. The store has each step before it is taken, so the
-next leader repeats a deployment exactly if that has made no release.
+Each source has an asyncio task, which polls and then deploys. A change of the source's spec restarts that task. A sync
+does not, if the newest commit is being built or rehearsed. Each step is stored before it is taken. So the next leader
+repeats a deployment if, and only if, that has made no release.
 """
 
 import asyncio
@@ -59,7 +59,9 @@ class SourceFollower:
         self._deployment_of: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  # both by the id of the team
 
     def trigger(self, stack: str, token: str) -> None:
-        """Polls now, unless the source is paused. Raises NotFound."""
+        """Handles a call of the source's webhook: polls now, unless the source is paused.
+
+        Raises NotFound for a wrong stack or token."""
         source = self.store.snapshot().table(kinds.SOURCE).by_name(stack)
         if source is None or not hmac.compare_digest(source.spec.webhook_hash, hashlib.sha256(token.encode()).digest()):
             raise NotFound("there is no such webhook")
@@ -79,7 +81,7 @@ class SourceFollower:
     async def _keep(self, source_id: str, name: str, *, polls: bool) -> None:
         """Follows one source, and returns if its settings change so that the job must begin again.
 
-        A source that does not poll still takes over the outcomes of its releases."""
+        A source that does not poll still records the outcomes of its releases."""
         with self.store.changes(kinds.SOURCE, kinds.RELEASE, kinds.STACK) as watch:
             source = await self._settle(source_id)
             async with first_failure() as group:
@@ -98,7 +100,9 @@ class SourceFollower:
         return await self._edit(source_id, lambda _: None)
 
     async def _joins(self, before: Source, source: Source) -> bool:
-        """Lets a running build or rehearsal count for a sync, if the repository has no newer commit."""
+        """Answers a sync with the running build or rehearsal, if the repository has no newer commit.
+
+        Returns whether it did."""
         running = next(iter(source.status.deployments), SourceDeployment())
         if running.state not in (SourceDeployment.BUILDING, SourceDeployment.REHEARSING):
             return False
@@ -118,7 +122,9 @@ class SourceFollower:
         return joined is not None and joined.status.generation == source.spec.generation
 
     async def _edit(self, source_id: str, edit: Callable[[Ledger], None]) -> Source | None:
-        """Returns the edited source, or None if it was removed."""
+        """Applies `edit` to the ledger of the source's stack and commits it, with retries after conflicts.
+
+        Returns the edited source, or None if it was removed."""
         for _ in range(MAX_CONFLICTS):
             snapshot = self.store.snapshot()
             if (stored := snapshot.table(kinds.SOURCE).get(source_id)) is None:
@@ -186,9 +192,10 @@ class SourceFollower:
                 await self._deploy(source, deployment_id, workspace)
 
     async def _fetched_again(self, source: Source, first: Polled, workspace: SourceWorkspace) -> bool:
-        """Fetches the files again into a workspace that had no room, and returns whether they are the same.
+        """Fetches the files again into a workspace that was emptied to save disk space. Returns whether they are the
+        same as at the `first` poll.
 
-        If they are not, it interrupts the deployment."""
+        If they differ, it marks the deployment as interrupted."""
         again = await self._poll(source, "", workspace)
         if again.tree == first.tree:
             return True
@@ -218,7 +225,7 @@ def _concerns(events: Events, stack: str) -> bool:
 
 
 def _settings(source: Source) -> SourceSpec:
-    """The spec without the counters that a sync raises."""
+    """Returns a copy of the source's spec without the generation counters, which each sync increments."""
     spec = copy_of(source).spec
     spec.generation = spec.images.generation = 0
     return spec

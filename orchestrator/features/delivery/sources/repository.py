@@ -40,7 +40,9 @@ class Polled(NamedTuple):
 
 
 async def poll(snapshot: Snapshot, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
-    """Writes the files of a new commit to the workspace, if there is one. Failures are in the result."""
+    """Asks the repository for its newest commit. If that is new and a workspace is given, writes its files there.
+
+    Errors are returned in the result, not raised."""
     if workspace is not None and workspace.namespace is None and known_commit:  # most polls find nothing to write
         polled = await poll(snapshot, source, known_commit, None)
         if polled.error or polled.commit == known_commit:
@@ -78,9 +80,9 @@ async def _poll(snapshot: Snapshot, source: Source, known_commit: str, workspace
 
 
 async def _resolved(team: TeamSpec | None, host: str) -> list[str]:
-    """The addresses of a host.
+    """Resolves a host name to its addresses. Raises FailedPrecondition.
 
-    Raises FailedPrecondition. Tasks have no IPv6, so teams have no rules for it, and do not use it."""
+    A team gets only IPv4 addresses: tasks have no IPv6, so teams have no egress rules for it."""
     family = socket.AF_UNSPEC if team is None else socket.AF_INET
     try:
         found = await asyncio.get_running_loop().getaddrinfo(
@@ -96,11 +98,11 @@ async def _resolved(team: TeamSpec | None, host: str) -> list[str]:
 async def lfs_addresses(
     snapshot: Snapshot, team: TeamSpec | None, server: list[str], host: str, port: int
 ) -> list[str]:
-    """The addresses at which a host with Git LFS files may be reached.
+    """Returns the addresses at which a host with Git LFS files may be reached. Raises SwarmError.
 
-    `server` has the addresses of the followed server. Raises SwarmError.
-
-    Without a team, the server may name no address of a narrower scope than its own, or it could probe our network."""
+    `server` has the addresses of the Git server. For a team, its egress rules decide. Without a team, a public server
+    may name only public addresses, and a private server no loopback address. Otherwise the server could probe our
+    network."""
     addresses = await _resolved(team, host)
     if team is not None:
         return _allowed(snapshot, team, addresses, port)
@@ -140,7 +142,9 @@ def _allowed(snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], po
 
 
 def may_connect(snapshot: Snapshot, team: TeamSpec, address: str, port: int, *, is_own: bool) -> bool:
-    """Whether a task of the team on the leader's host could. `is_own`: that host has the address. Pure."""
+    """Whether a task of the team on the leader's host would be allowed to connect to this address and port. Pure.
+
+    `is_own` says that the address belongs to the leader's host."""
     if _scope(address) is _Scope.LOOPBACK:
         return False
     is_node = is_own or any(node.description.address == address for node in snapshot.nodes)

@@ -66,11 +66,10 @@ class Sandbox:
     connection_error: str = ""
 
     async def run(self, module: str, job: Mapping[str, object], files: Mapping[str, int], timeout: float) -> int:
-        """Runs a module in the sandbox, and returns its exit code.
+        """Runs a module in the sandbox, and returns its exit code. Raises DeadlineExceeded, ResourceExhausted.
 
-        The module gets `job` as JSON on its input, with its own numbers for the descriptors `files`.
-
-        Raises DeadlineExceeded, ResourceExhausted."""
+        The module gets `job` as JSON on its standard input. It inherits the file descriptors in `files`, and the JSON
+        has their numbers inside the sandbox, under the same names."""
         numbers = {name: number for number, name in enumerate(files, _FIRST_FILE)}
         ours, theirs = socket.socketpair()
         with ours:

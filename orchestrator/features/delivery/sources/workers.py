@@ -80,7 +80,9 @@ class ConfinedWorkers:
         return code, visible(error or f"its process exited with code {code}") if code else ""
 
     async def _certificate(self, source: Source, deployment_id: str) -> list[str]:
-        """The fields of `TlsMaterial`."""
+        """Issues a short-lived client certificate for one deployment.
+
+        Returns the key, the chain and the CA, as `TlsMaterial` takes them."""
         snapshot, made = self.store.snapshot(), new_key_and_request(user_of(source))
         assert snapshot.cluster is not None
         subject = Subject(user_of(source), Role.USER, session=f"{deployment_id}.{snapshot.index}")

@@ -1,4 +1,4 @@
-"""The advice for nodes that a changed address has cut off. Other modules add it to their findings."""
+"""Advice for nodes that are cut off because an IP address has changed. Other modules add it to their findings."""
 
 from collections.abc import Iterator
 from ipaddress import IPv4Network
@@ -14,17 +14,19 @@ from orchestrator.core.queries.addresses import lost_address
 from orchestrator.core.queries.advice import reported_advice
 from orchestrator.core.store import Snapshot
 
-SILENCE_AFTER_MOVE = 600.0  # seconds within which a node counts as down if it has lost its managers by their move
+SILENCE_AFTER_MOVE = 600.0  # seconds from a change of the managers' addresses until a node that lost them is down
 
 
 def to_regain_address(snapshot: Snapshot, node: Node) -> str:
-    """The remedy that the node reports. Empty if it has its address."""
+    """The advice that a node reports when its host has lost its advertised address. Empty if it has that address."""
     lost = lost_address(node)
     return reported_advice(snapshot, node, lost.advice) if lost else ""
 
 
 def if_moved(snapshot: Snapshot, node: Node) -> str:
-    """Further sentences for a silent node, each with a full stop before it. Empty if a new address would not cut it off."""
+    """Extra advice for an unreachable node, in case its address or the managers' addresses have changed.
+
+    Each sentence begins with a full stop. Empty if a new address would not cut the node off."""
     advice, managers = "", [each for each in snapshot.nodes.managers() if each.manager.address]
     silent_since = seconds_of(node.status.since)
     if managers and all(_has_moved_since(each, silent_since - SILENCE_AFTER_MOVE) for each in managers):
@@ -39,7 +41,8 @@ def if_moved(snapshot: Snapshot, node: Node) -> str:
 
 
 def to_find_managers(snapshot: Snapshot, own_address: str) -> str:
-    """The advice for a manager that has moved to HOST:PORT, and reaches no majority."""
+    """The advice for a manager that reaches no majority after its address changed. `own_address` is the new
+    HOST:PORT."""
     has_firewall = snapshot.cluster is not None and snapshot.cluster.spec.firewall
     own = split_address(own_address)[0]
     rejoin = swarmctl("swarm rejoin {} ADDRESS…", own)

@@ -1,4 +1,4 @@
-"""The clean-up that waits after an upgrade: when it begins, and what it will remove."""
+"""Reports the garbage collection that is delayed after an upgrade: when it begins, and what it will remove."""
 
 import math
 from collections.abc import Iterator

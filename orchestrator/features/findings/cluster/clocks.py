@@ -1,4 +1,4 @@
-"""What remains after a clock was ahead: runs of jobs and dates of backups that lie in the future."""
+"""Reports job runs and backups that are dated in the future, because a clock was ahead."""
 
 from collections.abc import Iterator
 
@@ -17,7 +17,7 @@ _CHECK = "check the leader's clock. If it is right, "
 
 
 def future_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
-    """Reports what waits for stored times that lie in the future. `now` is the wall-clock time."""
+    """Reports scheduled jobs and backups whose stored times lie in the future. `now` is the wall-clock time."""
     for service in sorted(filter(is_scheduled, snapshot.services), key=lambda each: each.spec.name):
         if not service.removing and is_ahead(until := _skips_until(service, now), now):
             when = show_time(until, service.spec.schedule.time_zone)

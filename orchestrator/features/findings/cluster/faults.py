@@ -1,4 +1,4 @@
-"""Bugs of our own: objects that the managers have set aside or could not check, and managers whose state differs."""
+"""Reports bugs of swarmctl itself: objects on which the managers' code fails, and managers whose state differs."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -19,7 +19,7 @@ MISSES_FOR_NOTE, MISSES_FOR_WARNING = 2, 10
 
 
 def fault_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
-    """One for each object."""
+    """Returns one finding for each object that the managers skip, because their code raises an exception on it."""
     found: dict[tuple[str, str], Finding] = {}
     for fault in faults:
         each = _set_aside(snapshot, fault)
@@ -28,7 +28,7 @@ def fault_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Find
 
 
 def unchecked_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
-    """Reports the faults in the computation of findings."""
+    """Reports the checks that raised an exception, because the list of findings may then be incomplete."""
     for fault in faults:
         type_, name = _subject(snapshot, fault)
         start = "may have further problems" if name else "This list may be incomplete"
@@ -37,7 +37,7 @@ def unchecked_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[
 
 
 def _subject(snapshot: Snapshot, fault: Fault) -> tuple[str, str]:
-    """The type and the name for a finding. A task's fault counts as that of its service."""
+    """The type and the name of the object under which a fault is reported. A task's fault goes to its service."""
     found = snapshot.table(fault.kind).get(fault.id) if fault.kind else None
     if isinstance(found, Task):
         found = snapshot.services.get(found.service_id)
@@ -66,9 +66,10 @@ def _set_aside(snapshot: Snapshot, fault: Fault) -> Finding:
 
 
 def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
-    """Reports the managers whose state differs or was not compared.
+    """Reports the managers whose replicated state differs, or could not be compared.
 
-    The state of a majority counts as right. Without one, that of the leader does, because it is in force."""
+    The reference is the state that a majority has. Without a majority it is the leader's, because the swarm acts on
+    it."""
     voters = [each for each in observed.consensus.members if not each.learner]
     differences: dict[str, Difference] = {observed.consensus.leader_id: frozenset()}
     for each in voters:
@@ -94,9 +95,9 @@ def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
 
 
 def _not_compared(name: str, compared: Compared) -> Finding:
-    """The finding for a manager whose state was not compared.
+    """The finding for a manager whose state was not compared with the leader's.
 
-    Different versions are normal during an upgrade, however long it takes."""
+    If they run different versions, it stays a note, because that is normal during an upgrade of any length."""
     problem = f"has a state that was not compared with the leader's: {compared.why}"
     if compared.is_other_version:
         advice = "the leader compares it when both run the same version"

@@ -1,4 +1,4 @@
-"""Nodes that are unfit: the cause, what the swarm has done about it, and the remedy."""
+"""Reports unfit nodes, which send heartbeats although their disk or their tunnels do not work."""
 
 from collections.abc import Iterator
 
@@ -29,7 +29,8 @@ def fitness_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
-    """Reports an unfit node. None if it is fit, or silent."""
+    """The finding for a node whose disk or tunnels do not work. None if they work, or if the node sends no
+    heartbeats."""
     if not node.status.HasField("unfit") or not (node.status.state == NODE_STATE_READY or is_out_of_service(node)):
         return None
     unfit, name = node.status.unfit, node_name(node)

@@ -1,4 +1,4 @@
-"""Names that mean several nodes, and constraints with a name that its host has given up."""
+"""Reports names that several nodes share, and constraints that use the former name of a renamed host."""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -23,7 +23,9 @@ def host_name_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def _shared_names(snapshot: Snapshot) -> Iterator[Finding]:
-    """A node that is down has its own finding, and is often the earlier life of its namesake."""
+    """Reports each name that several nodes have.
+
+    Nodes that are down are ignored. They have their own finding, and are often the same host before it joined again."""
     bearers = defaultdict(list)
     for node in sorted(snapshot.nodes, key=lambda each: each.number):
         if node.status.state != NODE_STATE_DOWN and node_name(node):

@@ -1,6 +1,7 @@
-"""What is down while the managers have no leader.
+"""Reports the services that are down while the managers have no leader.
 
-The store cannot change then, so it still shows tasks of dead hosts as running. The answers of the agents correct it.
+The store cannot change then, so it still shows tasks of dead hosts as running. So these findings also use the agents'
+own lists of running tasks (`Answers`).
 """
 
 from collections.abc import Iterator
@@ -19,7 +20,7 @@ from orchestrator.features.findings.routes.proxies import unserved_routes
 
 
 def missing_tasks(snapshot: Snapshot, answers: Answers) -> Iterator[types.Task]:
-    """The tasks that the store counts as running, but that have stopped or whose node does not answer."""
+    """The tasks that the store shows as running, but that have stopped or whose node does not answer."""
     for node_id, answer in answers.items():
         running = set(answer.task_ids) if answer is not None else set()
         for task in snapshot.tasks.on_node(node_id):

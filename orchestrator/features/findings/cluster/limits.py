@@ -1,4 +1,7 @@
-"""Limits that are nearly reached. They are the limits of what accumulates; a request that is too large is refused at once."""
+"""Reports limits that are reached or nearly reached, such as the number of images or certificates.
+
+Only things that accumulate are checked here. The API refuses a single request that is too large at once.
+"""
 
 from collections import Counter
 from collections.abc import Iterator

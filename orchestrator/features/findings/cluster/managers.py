@@ -78,7 +78,7 @@ def way_back(node: types.Node | None, now: float, silence: SilenceCause | None =
 
 
 def to_give_up(snapshot: Snapshot, node_id: str) -> str:
-    """The advice for a node whose host is lost. It first names the volumes that lose data."""
+    """The advice to replace or remove a node whose host is lost. It first names the volumes that would lose data."""
     node, lost = references(snapshot, [node_id]), snapshot.nodes.get(node_id)
     found = [each for each in data_of_node(snapshot, lost) if each.must_leave] if lost is not None else []
     names = [each.name for each in found if each.services]
@@ -137,7 +137,7 @@ def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Findin
 
 
 def _without_vote(snapshot: Snapshot, consensus: ConsensusStatus, now: float) -> Iterator[Finding]:
-    """Managers that are still joining. It is a problem if they take too long."""
+    """Reports managers that have no vote yet. The note becomes a warning after JOIN_GRACE_PERIOD."""
     voting, members = set(voters(consensus)), {member.member.node_id for member in consensus.members}
     for node in sorted(snapshot.nodes, key=node_name):
         if (node.spec.desired_role or node.role) != types.NODE_ROLE_MANAGER or node.id in voting:

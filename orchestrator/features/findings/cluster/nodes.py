@@ -40,7 +40,7 @@ def losses(history: EventHistory, now: float) -> Counter[str]:
 
 
 def times_of_losses(history: EventHistory, now: float) -> list[float]:
-    """When nodes went down recently, for any cause. They may be back, or removed."""
+    """The times at which nodes went down recently, for any cause. Includes nodes that are back or were removed."""
     events = history.of("node", "update", since=now - FLAP_WINDOW)
     return [seconds_of(event.at) for event in events if event.attributes.get("state.new") == "down"]
 
@@ -75,7 +75,7 @@ def _of_node(snapshot: Snapshot, observed: Observed, node: types.Node, now: floa
 
 
 def _drained(snapshot: Snapshot, node: types.Node, now: float) -> Finding:
-    """Names the tasks that are still there, because the operator may be about to switch the host off."""
+    """The note for a drained node. It names the remaining tasks, because the operator may soon switch the host off."""
     facts, problem, advice = [], "is drained and gets no tasks", _to_activate(snapshot, node)
     tasks = () if node.status.state == types.NODE_STATE_DOWN else snapshot.tasks.on_node(node.id)
     if running := sorted(name_of_task(task) for task in tasks if holds_place(task) and is_wanted(task)):
@@ -96,7 +96,7 @@ def _to_activate(snapshot: Snapshot, node: types.Node) -> str:
 
 
 def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: SilenceCause | None = None) -> Finding | None:
-    """Whether the node is down, has left, has not connected yet, or is cloned."""
+    """The finding for a node that is down, has left, has not connected yet, or is cloned. None for other nodes."""
     name, message = node_name(node), node.status.message
     severity, since = WARNING, seconds_of(node.status.since)
     if is_out_of_service(node) or is_refused(node):  # `fitness` and `old_nodes` have their findings

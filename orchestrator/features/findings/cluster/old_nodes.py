@@ -16,7 +16,8 @@ from orchestrator.features.findings.finding import finding
 
 
 def is_refused(node: Node) -> bool:
-    """Whether the node can return only in a newer version. Its host may also be off."""
+    """Whether the node is not ready, and its version is too old for the managers to accept. Its host may also be
+    off."""
     return is_too_old(node.description) and node.status.state != NODE_STATE_READY and not has_left(node)
 
 

@@ -1,4 +1,4 @@
-"""Chooses the nodes whose silence a manager examines (`swarm.rpc.silence`), and words the result."""
+"""Chooses the unresponsive nodes that a manager probes (`swarm.rpc.silence`), and turns the result into advice."""
 
 from swarm.basics.names import AGENT_PORT
 from swarm.network.addresses import join_address
@@ -8,7 +8,9 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
 
 def address_to_examine(node: Node) -> str:
-    """Where a manager probes a silent node. Empty if a manager cannot call the node directly, or must no longer."""
+    """The HOST:PORT at which a manager probes an unresponsive node.
+
+    Empty if the node is behind NAT, has left the swarm, or has no known address."""
     if node.behind_nat or has_left(node) or not node.description.address:
         return ""
     return join_address(node.description.address, node.description.agent_port or AGENT_PORT)
@@ -17,7 +19,7 @@ def address_to_examine(node: Node) -> str:
 def is_unheard(node: Node) -> bool:
     """Whether the node is down for an unknown reason.
 
-    A shutdown counts too, because the host may have booted with a wrong date."""
+    This includes a node that was shut down, because its host may have booted with a wrong date."""
     return node.status.state == NODE_STATE_DOWN and not is_out_of_service(node)
 
 

@@ -43,7 +43,9 @@ def encryption_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 
 def mesh_progress(snapshot: Snapshot) -> MeshProgress | None:
-    """The nodes that have not applied the mesh's current step, and those that cannot encrypt. None without a mesh."""
+    """The nodes that have not applied the current step of the WireGuard key rotation, and those that cannot encrypt.
+
+    None if the swarm has no WireGuard mesh."""
     if snapshot.cluster is None or not snapshot.cluster.HasField("mesh"):
         return None
     awaited = awaited_nodes(snapshot.cluster.mesh, snapshot.nodes)
@@ -52,7 +54,7 @@ def mesh_progress(snapshot: Snapshot) -> MeshProgress | None:
 
 
 def inability(snapshot: Snapshot, node: types.Node) -> Finding | None:
-    """Why a node of a swarm with a mesh cannot create its keys. None if it can."""
+    """The finding for a node that cannot create its WireGuard keys. None if the node reports no error."""
     if not node.description.mesh.error:
         return None
     reason, _, advice = node.description.mesh.error.partition("; ")

@@ -49,7 +49,7 @@ _MESH_FINDINGS = {
 
 
 class Path(NamedTuple):
-    """The way from one node to a port of another. Both are ids."""
+    """A network path from one node to a port of another node. `sender` and `target` are node ids."""
 
     sender: str
     target: str
@@ -63,10 +63,10 @@ class Path(NamedTuple):
 
 
 def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
-    """The closed paths that agents report, with their errors. Leaves out nodes that are down, have just returned, or
-    have lost their address.
+    """The blocked paths that agents report, with their errors.
 
-    Only the swarm's own ports count, because the advice is to open them."""
+    Omits nodes that are down, have just returned, or have lost their address. Includes only the swarm's own ports,
+    because the advice is to open them."""
 
     def is_settled(node: types.Node) -> bool:
         if lost_address(node):
@@ -104,9 +104,9 @@ def _tcp_ports(node: types.Node) -> set[int]:
 
 
 def path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Finding]:
-    """Reports closed paths between nodes.
+    """Reports blocked paths between nodes. `closed` has the error of each path.
 
-    `closed` has the error of each path. A path counts against that end which fails with more nodes."""
+    A path is reported under whichever of its two nodes fails with more peers."""
     yield from _port_findings(snapshot, {path: error for path, error in closed.items() if path.use in _ADVICE})
     for use in _MESH_FINDINGS:
         yield from _mesh_findings(snapshot, use, [path for path in closed if path.use == use])

@@ -1,4 +1,7 @@
-"""Overlay networks that hide a network of a host, because the host or its route came later, and how to replace a network."""
+"""Reports overlay networks whose subnet overlaps a network of a host, and says how to replace them.
+
+This happens if the host or its route was added after the overlay network.
+"""
 
 import shlex
 from collections.abc import Iterator, Mapping
@@ -42,7 +45,9 @@ def _overlap(snapshot: Snapshot, network: types.Network, hidden: Mapping[IPv4Net
 
 
 def to_replace(snapshot: Snapshot, network: types.Network, *, larger: bool) -> str:
-    """The advice for a network that needs a larger subnet, or else any free one. Networks cannot change."""
+    """The advice to replace a network, because its subnet cannot be changed.
+
+    The new network needs a larger subnet if `larger` is set, and otherwise any free subnet."""
     spec, origin = network.spec, origin_of(snapshot, network.spec.labels)
     name, new, wanted = spec.name, spec.name if spec.ingress else f"{spec.name}-2", "larger" if larger else "free"
     if origin.stack:

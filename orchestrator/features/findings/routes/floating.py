@@ -1,4 +1,7 @@
-"""Floating addresses that no node holds, or that several hold. Problems of keepalived are problems of its node."""
+"""Reports floating IP addresses that no node holds, or that several nodes hold.
+
+Problems of keepalived are reported under its node.
+"""
 
 from collections.abc import Iterator, Sequence
 

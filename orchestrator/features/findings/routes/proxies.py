@@ -1,4 +1,4 @@
-"""Routes that no node serves. Problems of single proxies are problems of their nodes."""
+"""Reports routes that no proxy serves. The problems of a single proxy are reported under its node."""
 
 from collections.abc import Iterator
 
@@ -43,7 +43,7 @@ def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def _forgeable(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
-    """A note if only its own reports keep a worker from being a proxy."""
+    """Yields a note if a worker could make itself a proxy, because the constraints use only what nodes report."""
     if has_possible_impostor(snapshot, cluster):
         forgeable = forgeable_constraints(cluster)
         problem = f"Proxies are chosen by their own reports: {FORGEABLE.format(' and '.join(forgeable))}"
@@ -54,7 +54,9 @@ def _forgeable(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
 
 
 def _changed_names(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
-    """A note if a host name does not select the one node that has it now. The advice leaves the choice to the reader."""
+    """Yields a note for each proxy constraint on a host name that now belongs to another node, or to several.
+
+    The advice asks the user to choose the node by its id."""
     for text in cluster.spec.proxy.constraints:
         constraint = parse_constraint(text)
         if not constraint.equal or (named := remembered(cluster, constraint)) is None:
@@ -74,7 +76,7 @@ def _nodes(ids: list[str]) -> str:
 
 
 def record_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
-    """DNS records of `--proxy-dns` that do not follow the proxies."""
+    """Reports DNS records of `--proxy-dns` that are outdated, and proxy nodes without a public address."""
     names = dns_names(snapshot)
     for name in names:
         if (stale := observed.stale_records.get(name)) is not None:
@@ -95,7 +97,7 @@ def _login_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def unserved_routes(snapshot: Snapshot, advice: str) -> Iterator[Finding]:
-    """Names the services that are affected while no proxy runs."""
+    """Reports each service with routes as unreachable. Call this if no proxy runs."""
     for service in sorted(all_routed(snapshot), key=lambda service: service.spec.name):
         if not service.stopped and not service.removing:
             domains = some_of(sorted({route.domain for route in service.spec.routes}))
@@ -104,13 +106,13 @@ def unserved_routes(snapshot: Snapshot, advice: str) -> Iterator[Finding]:
 
 
 def to_choose_proxies(snapshot: Snapshot) -> str:
-    """The command that replaces the constraints of the proxies. A further one could only select fewer nodes."""
+    """The command that replaces the proxies' constraints. An additional constraint could only select fewer nodes."""
     constraints = (snapshot.cluster or Cluster()).spec.proxy.constraints
     return swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint CONSTRAINT", constraints)
 
 
 def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:
-    """A finding if no node could serve a route."""
+    """Yields a finding if no node meets the proxies' constraints, or if all that do are down."""
     if snapshot.cluster is None:
         return
     proxy = snapshot.cluster.spec.proxy

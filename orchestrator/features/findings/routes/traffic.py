@@ -1,10 +1,10 @@
-"""Services that run, but fail many requests.
+"""Reports services that run, but fail many requests.
 
-If most requests get a server error, that is reported at once. A lower share must last first, because a restart causes some
-errors too. Requests whose connection closed without a response count only for this second rule.
+If most requests get a server error, the finding appears at once. A lower share must persist first, because a restart
+causes some errors too. Only this second rule includes requests whose connection closed without a response.
 
-Only the responses of revisions that still serve count. So the finding clears as soon as an update has replaced the bad tasks,
-and the proxy's own 503 for a service without tasks is left to the findings about tasks.
+Responses of revisions that no longer serve are ignored. So the finding clears as soon as an update has replaced the bad
+tasks. The proxy's own 503 for a service without tasks is left to the findings about tasks.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -27,7 +27,7 @@ SHORT_WINDOW = 20.0  # seconds; in a whole minute, the earlier responses would h
 LASTING_SHARE = 0.1  # of failed requests; the finding clears below half of it
 MIN_FAILED = 5  # requests, for that share
 LASTING = 15.0  # seconds after which requests must still fail
-RECENT_WINDOW = 10.0  # seconds that count as "still"
+RECENT_WINDOW = 10.0  # seconds; requests "still fail" if one failed within this window
 
 
 def has_errors(traffic: Traffic) -> bool:
@@ -35,7 +35,7 @@ def has_errors(traffic: Traffic) -> bool:
 
 
 def newest_sufficient(minute: Traffic, short: Traffic) -> Traffic:
-    """Each service's traffic in the short window if its tasks got enough requests there, or else that of the minute."""
+    """Returns each service's traffic in the short window, or in the last minute if the window has too few requests."""
     busy = {
         id_: each
         for id_, each in short.services.items()
@@ -47,7 +47,9 @@ def newest_sufficient(minute: Traffic, short: Traffic) -> Traffic:
 def failing_services(
     snapshot: Snapshot, traffic: Traffic, recent: Traffic, before: Mapping[str, Failing], now: float
 ) -> dict[str, Failing]:
-    """The services that fail or have just begun to, by id. `before` is the last result, and `now` the wall-clock time."""
+    """The services that fail many requests, by id, including those that have failed too briefly to be reported.
+
+    `before` is the previous result, and `now` the wall-clock time."""
     found = {}
     for service in snapshot.services.routed():
         if service.id not in traffic.services and service.id not in before:
@@ -63,7 +65,7 @@ def failing_services(
 
 
 def _requests(tasks: Sequence[Task], counted: ServiceTraffic | None, now: float) -> Requests:
-    """The counted requests of the revisions that these serving tasks have."""
+    """Sums up the requests of the revisions that these serving tasks run."""
     counted, revisions = counted or ServiceTraffic(), {task.revision_id for task in tasks}
     answers = {id_: counted.revisions[id_] for id_ in revisions if id_ in counted.revisions}
     responses, closed = total(answers.values()), counted.closed if tasks else 0

@@ -1,4 +1,4 @@
-"""Scheduled rehearsals that failed, and stacks that cannot be removed."""
+"""Reports failed scheduled rehearsals (trial restores of a stack in a clone), and stacks whose removal hangs."""
 
 import shlex
 from collections.abc import Iterable, Iterator
@@ -39,9 +39,10 @@ def clone_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 
 def _to_repeat(stack: Stack) -> str:
-    """The command that repeats a scheduled rehearsal by hand.
+    """The command that repeats a scheduled rehearsal manually.
 
-    Without the schedule's egress a restore could fail, and without its check a broken backup could pass."""
+    The command includes the schedule's egress rules, or a restore could fail. It also includes the schedule's check, or
+    a broken backup could pass."""
     spec = stack.scheduled.spec
     check = f"{spec.check_service}={shlex.join(spec.check_command)}" if spec.check_service else None
     return swarmctl(
@@ -53,7 +54,10 @@ def _to_repeat(stack: Stack) -> str:
 
 
 def without_alerts_of_clones(snapshot: Snapshot, findings: Iterable[Finding]) -> Iterator[Finding]:
-    """A rehearsal reports what fails in its clone. The problems of a preview become notes, which alert nobody."""
+    """Yields the findings, changed so that clones of stacks trigger no alerts.
+
+    Findings about the objects in a rehearsal's clone are dropped, because the rehearsal reports its own failure.
+    Findings about other clones, such as previews, become notes."""
     for found in findings:
         clone = _clone_of(snapshot, found)
         if clone is not None and clone.copy.rehearsal_id and found.type != "stack":

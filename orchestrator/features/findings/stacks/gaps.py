@@ -1,4 +1,4 @@
-"""Protections that the files of a stack ask for, and that its services run without."""
+"""Reports protections that a stack's Compose files ask for, but that its services run without."""
 
 from collections.abc import Iterator
 

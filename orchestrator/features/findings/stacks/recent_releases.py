@@ -35,7 +35,9 @@ _PARTLY_WRITTEN = (stacks.RELEASE_STATE_PENDING, stacks.RELEASE_STATE_SUPERSEDED
 
 
 def name_releases(snapshot: Snapshot, findings: Iterable[Finding], observed: Observed, now: float) -> None:
-    """Completes the advice of the problems that began soon after a release. `now` is the wall-clock time."""
+    """Adds a release and its rollback command to the advice of each problem that began soon after that release.
+
+    `now` is the wall-clock time."""
     if not observed.consensus.leader_id:  # the store does not say which hosts are lost, and no rollback would begin
         return
     for found in findings:
@@ -61,16 +63,19 @@ def _release_before(snapshot: Snapshot, stack: str, at: float) -> Release | None
 
 
 def _is_change(release: Release) -> bool:
-    """An adopted release only records earlier commands, and a repeated deployment may change nothing."""
+    """Whether the release changed the stack.
+
+    An adopted release only records earlier commands, and a repeated deployment may change nothing."""
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return False
     return not has_served(release) or bool(release.changes) or any(entry.decides for entry in release.services)
 
 
 def _may_be_lost_host(snapshot: Snapshot, observed: Observed, service: Service, release: Release, began: float) -> bool:
-    """Whether a host was lost between the release and the problem, or a task of the stack may wait for one.
+    """Whether a lost host, and not the release, may have caused the problem.
 
-    Any host counts, because the stack may depend on others."""
+    That is so if a host was lost between the release and the problem, is shutting down, or is down while a task of the
+    stack finds no node. Any host is considered, because the stack may depend on other stacks."""
     down = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_DOWN)]
     lost_at = (*observed.lost_at, *(seconds_of(node.status.since) for node in down))
     if any(seconds_of(release.meta.created_at) - LOSS_FELT <= at <= began + LOSS_NOTICED for at in lost_at):
@@ -82,7 +87,9 @@ def _may_be_lost_host(snapshot: Snapshot, observed: Observed, service: Service, 
 
 
 def _about(snapshot: Snapshot, release: Release, found: Finding) -> str:
-    """Names the release, and the way back if there is one. Empty if no earlier release has served."""
+    """The advice that names the release, with a rollback command if that is safe and may help.
+
+    Empty if no earlier release has run successfully."""
     releases = snapshot.releases.of_stack(release.stack)
     target = next((each for each in reversed(releases) if each.number < release.number and has_served(each)), None)
     if target is None:
@@ -101,7 +108,7 @@ def _about(snapshot: Snapshot, release: Release, found: Finding) -> str:
 
 
 def _may_end(release: Release, found: Finding) -> bool:
-    """Whether a rollback may end the problem. A service that stops first is down during its update, as planned."""
+    """Whether a rollback may fix the problem. A `stop-first` service that is down during its update needs none."""
     return found.kind in _UNDONE_BY_ROLLBACK and (has_outcome(release) or found.kind != "down")
 
 
@@ -115,7 +122,9 @@ def _is_newest(snapshot: Snapshot, release: Release, since_target: Sequence[Rele
 
 
 def _was_changed_since(snapshot: Snapshot, service: Service, release: Release) -> bool:
-    """Whether a command or a failure action has given the service other tasks. Scaling and restarts do not count."""
+    """Whether a command or an automatic rollback changed the service's task spec after the release.
+
+    Scaling and restarts are ignored."""
     entry = next((each for each in release.services if each.id == service.id), None)
     current = snapshot.revisions.get(service.revision_id)
     if entry is None or current is None:
@@ -125,7 +134,9 @@ def _was_changed_since(snapshot: Snapshot, service: Service, release: Release) -
 
 
 def _endangers_data(snapshot: Snapshot, release: Release, target: Release, since_target: Sequence[Release]) -> bool:
-    """Whether a database would get data that a later version has opened, or is about to open."""
+    """Whether a rollback to `target` would start an older database version on data that a newer one has opened.
+
+    This includes data that the newer version is about to open."""
     if any(each.opened for each in since_target):  # a database was renamed or removed
         return True
     for earlier in target.contents.services:

@@ -1,4 +1,4 @@
-"""Releases that wait for a job or keep crashing, and the ways back that work."""
+"""Reports releases that wait for a job or keep crashing, and advises a rollback if one would work."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -74,7 +74,9 @@ def paused_advice(snapshot: Snapshot, service: Service, now: float) -> str:
 
 
 def _or_return(snapshot: Snapshot, service: Service, now: float) -> str:
-    """Names a rollback only if the managers would make it, and if it harms no data. That of the stack might."""
+    """The end of an advice that offers `service rollback`. Empty if the managers would refuse it, or if it risks data.
+
+    It never offers a rollback of the whole stack, which might harm the data of other services."""
     previous = earlier_revision(snapshot, service)
     if previous is None or endangers_data(snapshot, service, previous.spec):
         return ""

@@ -1,4 +1,4 @@
-"""Followed stacks that do not run the newest commit of their branch, or the newest images of their tags."""
+"""Reports stacks that follow a Git branch or image tags, but do not run the newest commit or images."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Anonymous volumes with data: why their service stops first, and the files that a slot has left behind."""
+"""Reports anonymous volumes with data: they make updates stop the old task first, or a new task runs without them."""
 
 from collections.abc import Iterator
 
@@ -68,7 +68,9 @@ def _set_aside(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
 
 
 def _left_on(snapshot: Snapshot, service: Service, node: Node, dispensable: set[str]) -> Iterator[Finding]:
-    """The volumes that no task of their slot will use. What a move has left on its old node has other findings."""
+    """Reports the service's anonymous volumes on `node` that have files, but that no task of their slot will use.
+
+    Other findings cover the files that a move of a volume left on its old node."""
     with_files = {each.name for each in node.description.used_volumes if not each.empty}
     with_files -= dispensable.union(each.volume.name for each in node.set_aside)
     for name, owner in sorted(anonymous_volumes(node).items()):
@@ -127,7 +129,7 @@ def _left_behind(snapshot: Snapshot, service: Service, node: Node, name: str, pa
 
 
 def _to_take_older(snapshot: Snapshot, name: str) -> str:
-    """A part of the advice, if a move has left contents on a node that is up."""
+    """The advice to use older files that a move of the volume left on a reachable node. Empty if there are none."""
     found = best_first(candidates(snapshot, name)) if volume_named(snapshot, name).home.node_id else []
     for each in found:
         if each.node is not None and each.is_reachable and not each.is_empty:

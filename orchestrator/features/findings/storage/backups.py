@@ -1,4 +1,7 @@
-"""Scheduled backups that failed, are missing, form no set, or stayed behind on another node. Also the restores of stacks."""
+"""Reports scheduled backups that failed, are missing, show different instants, or stayed on another node.
+
+Also reports restores of stacks that are running or have failed.
+"""
 
 import math
 from collections.abc import Iterator
@@ -63,7 +66,7 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 
 def set_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    """Volumes whose backups each work, but not at one instant."""
+    """Reports volumes that should be backed up at the same instant, but were not."""
     if is_on_standby(snapshot.cluster) or not any(each.backup.set_problem for each in snapshot.table(kinds.VOLUME)):
         return
     for _, (first, *others) in groups(snapshot):
@@ -101,7 +104,9 @@ def _restoring(snapshot: Snapshot, stack: Stack) -> Finding:
 
 
 def backup_ages(snapshot: Snapshot, now: float) -> list[BackupAge]:
-    """The oldest first, and then the swarm's state. A stack with several schedules counts with its oldest set."""
+    """The time of the last complete backup of each stack or single volume, the oldest first.
+
+    The swarm's state comes last. A stack with several schedules gets the oldest of their times."""
     times: dict[str, float] = {}
     for owner, volumes in groups(snapshot):
         times[owner.name] = min(times.get(owner.name, math.inf), last_complete(volumes, now))

@@ -1,4 +1,4 @@
-"""What the comparisons of copies with their volumes have found: differing files and unreadable ones. Also overdue ones.
+"""Reports files that differ between a volume and its copies, unreadable files, and overdue comparisons.
 
 A repair overwrites the copy's version of a file, although the damage may be on the primary node. So the copy's node keeps
 that version, and the difference stays a problem until the operator has removed it."""
@@ -48,13 +48,13 @@ def comparison_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT)
 
 
 def has_only_differing_files(snapshot: Snapshot, used: UsedVolume) -> bool:
-    """Whether a comparison made this volume, and `comparison_findings` names it."""
+    """Whether this volume only keeps the files that differed in a copy. `comparison_findings` reports these volumes."""
     volume = snapshot.table(kinds.VOLUME).by_name(used.name.rpartition(".")[0])
     return used.differing_files and volume is not None and bool(volume.home.node_id)
 
 
 def _results(snapshot: Snapshot, volume: Volume) -> Iterator[_Result]:
-    """The results of comparisons: those of all copies, and that of the copy which has become the volume."""
+    """Yields the comparison result of each copy, including a copy that has since been promoted."""
     name, holders = volume.spec.name, {copy.node.id for copy in copies_of(snapshot, volume)}
     ignored = ignored_nodes(snapshot, name)
     nodes = {

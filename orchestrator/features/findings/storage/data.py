@@ -1,4 +1,4 @@
-"""The way back for a database whose new version has failed on its files."""
+"""Advice for returning a database to its earlier version and data, after a new version has failed on its files."""
 
 from swarm.basics.names import STACK_LABEL, superseded_volume
 from swarm.specs.scheduling.declarations import quorum_of
@@ -20,7 +20,9 @@ _UNLESS_MEMBER = "; it may be a member of a cluster, which an older volume can b
 
 
 def way_back(snapshot: Snapshot, service: Service) -> str:
-    """Completes the advice for a paused update. Empty unless an earlier version needs its earlier data."""
+    """The end of the advice for a paused update: how to restore the earlier data and roll back.
+
+    Empty unless the earlier version needs its earlier data."""
     name, served = service.spec.name, service.served_revisions
     if (release := snapshot.releases.last_of(service)) and (commands := return_to_snapshots(snapshot, release)):
         return f", or return to the snapshots, which lack all later writes: {commands}"
@@ -42,7 +44,9 @@ def way_back(snapshot: Snapshot, service: Service) -> str:
 
 
 def return_to_snapshots(snapshot: Snapshot, release: Release) -> str:
-    """The commands that undo a one-way release with its data. Empty if it has no snapshots, or no release to return to."""
+    """The commands that restore a stack's snapshots and roll back a release that cannot be undone without them.
+
+    Empty if the release has no snapshots, or if no earlier release has run successfully."""
     stack, at = release.stack, release.snapshots.at.seconds
     earlier = [each for each in snapshot.releases.of_stack(stack) if has_served(each) and each.number < release.number]
     if not (release.snapshots.are_taken and earlier):
@@ -80,7 +84,7 @@ def _restores_after_rollback(snapshot: Snapshot, service: Service) -> list[str]:
 
 
 def _restore_commands(snapshot: Snapshot, service: Service, after: int) -> list[str]:
-    """The commands that restore the remaining snapshots of the upgrades after this revision."""
+    """The commands that restore the existing snapshots taken for revisions with a number above `after`."""
     later = {each.id for each in snapshot.revisions.of_service(service.id) if each.number > after}
     return _commands_for(
         snapshot, service, [each for each in snapshot.tasks.of_service(service.id) if each.revision_id in later]

@@ -1,4 +1,4 @@
-"""Names the nodes whose reports of a volume do not count, because the managers did not give them the volume."""
+"""Reports nodes whose files of a volume the managers ignore, because they did not place the volume there."""
 
 from collections.abc import Iterator
 
@@ -22,7 +22,7 @@ from orchestrator.features.findings.storage.remedies import MAY_REPLICATE
 def ignored_contents(snapshot: Snapshot) -> Iterator[Finding]:
     """Reports nodes whose contents of a volume the swarm ignores.
 
-    Only for volumes that a service uses. Others may just share their name with that of a standalone container."""
+    Only volumes that a service uses are reported. Others may just share a name with a standalone container's volume."""
     for name in sorted({name for node in snapshot.nodes for name in reported_volumes(node)}):
         ignored = (snapshot.nodes[id_] for id_ in ignored_nodes(snapshot, name))
         nodes = [node for node in ignored if _may_add_files(snapshot, node, name)]
@@ -45,7 +45,8 @@ def ignored_contents(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def _may_add_files(snapshot: Snapshot, node: Node, name: str) -> bool:
-    """Whether the node may have files that the volume lacks. An unused copy has none while the volume is in order."""
+    """Whether the node may have files that the volume lacks. An unused copy has none, unless the volume is lost or in
+    conflict."""
     volume = volume_named(snapshot, name)
     is_in_order = bool(volume.home.node_id) and not volume.home.conflict and not is_lost(snapshot, volume)
     return not all(
@@ -55,7 +56,9 @@ def _may_add_files(snapshot: Snapshot, node: Node, name: str) -> bool:
 
 
 def _to_use(snapshot: Snapshot, volume: Volume, node: Node) -> str:
-    """Replaces the contents that tasks can use. If there are none, the tasks go to `node`."""
+    """The commands that replace the volume's contents with those on `node`.
+
+    If no ready node has usable contents, the command promotes those on `node`, so the tasks move there."""
     name, there = volume.spec.name, reference(snapshot, node)
     holders = [each for each in nodes_with(snapshot, name) if volume.home.node_id in ("", each.id)]
     ready = [reference(snapshot, each) for each in holders if each.status.state == NODE_STATE_READY]

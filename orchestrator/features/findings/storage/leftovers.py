@@ -1,4 +1,7 @@
-"""The older contents that moves have left on nodes. One note names them all, so that a drain does not bury real problems."""
+"""Reports the older contents that moved volumes have left on their former nodes.
+
+One note lists them all, so that a drain does not bury real problems under many findings.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -18,7 +21,8 @@ MAX_NAMED = 5  # nodes
 
 
 def leftover_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    """Reports the leftovers of volumes. Each team gets a note of its own, because its members see only that."""
+    """Reports the files that moved volumes left behind. Each team gets its own note, because members see only
+    theirs."""
     by_team: defaultdict[str, list[Leftover]] = defaultdict(list)
     for name in sorted(volume.spec.name for volume in snapshot.table(kinds.VOLUME)):
         team = snapshot.teams.owner_of(name)

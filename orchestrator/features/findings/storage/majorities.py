@@ -1,4 +1,4 @@
-"""Says whether the members of a declared quorum still have their majority. Without it, their cluster is down."""
+"""Reports clusters with the label `swarm.quorum`, such as etcd, that are down because they lost their majority."""
 
 from collections.abc import Iterator, Sequence
 
@@ -63,7 +63,9 @@ def _to_regain(snapshot: Snapshot, quorum: Quorum, missing: Sequence[QuorumMembe
 
 
 def with_majority(snapshot: Snapshot, quorum: Quorum | None, found: Finding) -> Finding:
-    """Completes a finding about a missing member. While the others have a majority, it is no outage."""
+    """Adds the state of the quorum to a finding about one of its members, and returns that finding.
+
+    While the other members have a majority, there is no outage, so the finding is at most a warning."""
     members = members_of(snapshot, quorum) if quorum else []
     if quorum is None or all(each.is_healthy for each in members):
         return found
@@ -79,7 +81,7 @@ def with_majority(snapshot: Snapshot, quorum: Quorum | None, found: Finding) -> 
 
 
 def of_member(snapshot: Snapshot, service: Service, found: Finding) -> Finding:
-    """Like `with_majority`, for any finding of a service."""
+    """Adds the state of the service's quorum to the finding, if that is about missing tasks. Returns the finding."""
     return with_majority(snapshot, quorum_of(service.spec), found) if found.kind in _OF_MISSING_TASKS else found
 
 
@@ -90,7 +92,7 @@ def _waits_for_data(member: QuorumMember) -> bool:
 def _is_on_lost_node(snapshot: Snapshot, member: QuorumMember) -> bool:
     """Whether the member's node is down.
 
-    If several nodes fall silent together, their tasks have no successors yet that could wait for data."""
+    If several nodes fail together, their tasks have no replacements yet. So no task shows that it waits for data."""
     node = snapshot.nodes.get(member.node_id)
     return node is not None and node.status.state == NODE_STATE_DOWN
 

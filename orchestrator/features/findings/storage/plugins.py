@@ -1,4 +1,4 @@
-"""Volume plugins that do not work: the managed ones, and those of hosts if a service uses them."""
+"""Reports failing volume plugins: all that the swarm manages, and those installed on hosts that a service uses."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Data that tasks have written among their image's files, because a writable mount of the project was left out."""
+"""Reports data that tasks wrote to their root filesystem, because the swarm omitted a Compose project's bind mount."""
 
 from collections.abc import Iterator
 

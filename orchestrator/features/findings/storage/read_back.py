@@ -18,7 +18,7 @@ from orchestrator.features.findings.storage.backups import LATE
 
 
 def read_back_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
-    """Reports the problems of reading backups back. `now` is the wall-clock time."""
+    """Reports backups that a periodic test read found damaged, or could not read. `now` is the wall-clock time."""
     if is_on_standby(snapshot.cluster):
         return  # it makes no backups
     for subject in subjects(snapshot):

@@ -55,7 +55,7 @@ _NAMES_ONE = ("node.hostname==", "node.id==")
 
 
 def to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, failover: str | None = None) -> str:
-    """The advice that gives a volume copies. It declares a blank one."""
+    """The command that gives a volume copies. If the volume is not declared yet, the command is `volume create`."""
     if not volume.id:
         return swarmctl("volume create --copies {} --failover {} {}", count, failover, volume.spec.name)
     command = swarmctl("volume update --copies {} --failover {} {}", count, failover, volume.spec.name)
@@ -63,7 +63,7 @@ def to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, failover: s
 
 
 def caution(snapshot: Snapshot, service: Service) -> str:
-    """The text before a command that starts a task of the service without its data. Empty if that harms no other data."""
+    """The warning to print before a command that starts a task without its data. Empty if no other data is at risk."""
     others = warn_of_dependents(snapshot, [service])
     if quorum_of(service.spec):
         return others + STARTS_EMPTY
@@ -94,7 +94,7 @@ def _to_start_empty(volume: Volume) -> str:
 
 
 def _in_advised_order(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> list[Candidate]:
-    """Moves contents that are in use to the front, and copies on avoided nodes to the back."""
+    """Sorts the candidates: contents in use first, and copies on nodes that a failover would avoid last."""
     ordered = list(found)
     if runs_despite_backup(snapshot, volume):
         ordered.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
@@ -105,7 +105,9 @@ def _in_advised_order(snapshot: Snapshot, volume: Volume, found: Sequence[Candid
 
 
 def _remedies(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], unpin: str) -> list[tuple[str, str]]:
-    """Each command with its effect. `unpin` goes before the commands that start the volume on a new node."""
+    """Each command that recovers the volume, with a description of its effect.
+
+    `unpin` has commands that remove constraints. They precede each command that starts the volume on a new node."""
     remedies = [(_command(snapshot, volume, each, found), _effect(volume, each)) for each in filter(_is_usable, found)]
     absent = [each for each in found if not each.is_reachable and each.node_id != volume.home.node_id]
     better = f"a node that is down has {absent[0]}" if absent else ""
@@ -131,9 +133,10 @@ def _has_only_backups(volume: Volume, found: Sequence[Candidate]) -> bool:
 
 
 def _warning_of_loss(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], others: str) -> str:
-    """What any of the remedies loses. Empty if the volume is not lost, and no other data seems to be at risk.
+    """The warning that says which writes the recovery commands lose.
 
-    `others` is the sentence about other services, if there is one."""
+    Empty if the volume is not lost, and no other data seems to be at risk. `others` is the warning about other
+    services, if there is one."""
     risks = (MAY_REPLICATE if may_be_member(snapshot, volume) else "") + others
     if not risks and not _is_lost(snapshot, volume):
         return ""
@@ -145,7 +148,9 @@ def _warning_of_loss(snapshot: Snapshot, volume: Volume, found: Sequence[Candida
 
 
 def _for_member(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> str:
-    """The member of a quorum continues with the newest contents that it has written itself, or else with none."""
+    """The command that recovers a quorum member's volume.
+
+    The member continues with the newest contents that it wrote itself, or else starts empty."""
     if (
         found
         and (best := found[0]).is_own
@@ -159,8 +164,9 @@ def _for_member(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) 
 
 
 def to_unpin(snapshot: Snapshot, services: Iterable[Service], node_id: str, hostname: str) -> str:
-    """The commands that remove the constraints which name a lost node, each followed by `&&`. `hostname` is that of a removed
-    node."""
+    """The commands that remove the constraints that pin services to a lost node, each followed by `&&`.
+
+    `hostname` identifies the node if it has been removed from the swarm."""
     node = snapshot.nodes.get(node_id) or Node(id=node_id, description=NodeDescription(hostname=hostname))
     commands = ""
     for service in services if node_id and node.status.state != NODE_STATE_READY else ():
@@ -211,7 +217,7 @@ def _command(snapshot: Snapshot, volume: Volume, chosen: Candidate, found: Seque
 
 
 def _stack_with_sets(snapshot: Snapshot, volume: Volume) -> str:
-    """The stack of a lost volume whose backups match those of its other volumes. Empty if there is none."""
+    """The stack of a lost volume, if its volumes are backed up together at one instant. Otherwise empty."""
     stack = volume.spec.labels.get(STACK_LABEL, "")
     in_sets = [
         each for each in snapshot.table(kinds.VOLUME) if each.backup.sets and each.spec.name.startswith(f"{stack}_")

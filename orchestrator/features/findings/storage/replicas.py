@@ -23,7 +23,8 @@ from orchestrator.features.findings.finding import finding
 def split_replicas(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
     """Reports a service whose replicas see different files, because each node has its own volume.
 
-    It spares a database, a service that asks for that, and undeclared replicas that have written nothing."""
+    Databases and services that ask for separate volumes are not reported. Nor is a service of unknown role whose
+    replicas have written nothing."""
     spec = service.spec
     if not spec.mode.HasField("replicated") or not (names := _expected_alike(snapshot, service)):
         return
@@ -39,7 +40,7 @@ def split_replicas(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
 
 
 def _expected_alike(snapshot: Snapshot, service: Service) -> list[str]:
-    """The volumes that may be on several nodes, although the user has not chosen that."""
+    """The local volumes in which all replicas should see the same files. Empty if the user chose separate volumes."""
     spec = service.spec
     names = [name for name in common_volumes(snapshot, spec) if not has_primary(volume_named(snapshot, name))]
     if not names or asks_for_own_volumes(spec):
@@ -55,7 +56,7 @@ def _expected_alike(snapshot: Snapshot, service: Service) -> list[str]:
 
 
 def _nodes_by_slot(snapshot: Snapshot, service: Service) -> list[Node]:
-    """The nodes of the running tasks. That of the first slot comes first, because it has had the volumes longest."""
+    """The nodes of the running tasks, in slot order. The first slot's node has had the volumes longest."""
     tasks = (task for task in snapshot.tasks.of_service(service.id) if is_live(task) and has_run(task))
     ids = dict.fromkeys(task.node_id for task in sorted(tasks, key=lambda task: task.slot) if not task.canary)
     return [snapshot.nodes[id_] for id_ in ids if id_ in snapshot.nodes]

@@ -44,7 +44,7 @@ def lack_of_room(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> Findin
 
 
 def room_warnings(snapshot: Snapshot, specs: Iterable[VolumeSpec]) -> Iterator[str]:
-    """Warns a deployment of these volumes that disk space is lacking."""
+    """Yields the warnings for a deployment of these volumes, if their backups or copies would lack disk space."""
     for spec in specs:
         if lack := lack_of_room(snapshot, volume_named(snapshot, spec.name), spec):
             yield f'volume "{spec.name}" {lack.problem}; {lack.advice}'

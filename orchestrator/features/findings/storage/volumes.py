@@ -96,7 +96,9 @@ def _of_volume(snapshot: Snapshot, volume: types.Volume, now: float) -> Iterator
 
 
 def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
-    """Says that tasks cannot use the volume, because its primary node is lost or its contents may not be the newest."""
+    """The finding for a volume that tasks cannot use, or None.
+
+    Either its primary node is lost, or its contents may not be the newest."""
     name, primary = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
     if volume.home.node_id and is_lost(snapshot, volume):
         return _lost(snapshot, volume)
@@ -167,7 +169,7 @@ def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
 
 
 def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | None:
-    """Says that the volume has fewer recent copies than it should have."""
+    """The finding for a volume that has too few recent copies, or whose last copy failed. Otherwise None."""
     max_age = max(LATE, 5 * seconds_of(volume.spec.copies.every))
     wanted, copies = volume.spec.copies.count, copies_of(snapshot, volume)
     recent = [copy for copy in copies if now - seconds_of(copy.held.contents_at) < max_age]
@@ -191,7 +193,7 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
 
 
 def slow_copies(snapshot: Snapshot, volume: types.Volume, copies: types.VolumeCopies) -> Finding | None:
-    """Says that the primary node cannot make copies as often as `copies` asks."""
+    """The finding for a volume whose primary node cannot make copies as often as `copies` asks. Otherwise None."""
     report, name = report_of(snapshot.nodes.get(volume.home.node_id), volume), volume.spec.name
     possible, wanted = seconds_of(report.shortest_interval), seconds_of(copies.every) or DEFAULT_COPY_INTERVAL
     if not copies.count or report.problem or possible <= wanted:
@@ -204,7 +206,7 @@ def slow_copies(snapshot: Snapshot, volume: types.Volume, copies: types.VolumeCo
 
 
 def interval_warnings(snapshot: Snapshot, specs: Iterable[types.VolumeSpec]) -> Iterator[str]:
-    """Warns a deployment of the intervals that these volumes have not met so far."""
+    """Yields a deployment's warning for each volume that cannot be copied as often as its spec asks."""
     for spec in specs:
         if slow := slow_copies(snapshot, volume_named(snapshot, spec.name), spec.copies):
             yield f'volume "{spec.name}" {slow.problem}; {slow.advice}'
@@ -223,7 +225,7 @@ def _after_failed_copy(snapshot: Snapshot, volume: types.Volume, now: float) -> 
 
 
 def _useless(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
-    """Says that the tasks could not run with any copy."""
+    """The finding for a volume whose tasks could not run on the node with its newest copy. Otherwise None."""
     copy = newest_copy(snapshot, volume)
     if copy is not None and (other := left_behind(snapshot, volume, copy.node)):
         problem = f"has a copy, but its tasks also need the volume {other}, which has none"
@@ -237,7 +239,9 @@ def _useless(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
 
 
 def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
-    """The finding for a volume that has lost writes by a promotion. `other_contents` reports which node still has them."""
+    """The finding for a volume that has lost writes, because other contents were promoted.
+
+    `other_contents_findings` reports which node still has these writes."""
     name, at = volume.spec.name, seconds_of(volume.home.contents_at)
     contents = f"with its contents of {show_time(at, '', seconds=True)}" if at else "with an empty or restored volume"
     comparison = volume.home.comparison
@@ -256,7 +260,7 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
 
 
 def _others_ahead(snapshot: Snapshot, volume: types.Volume) -> Iterator[Finding]:
-    """Names the volumes of the stack that did not go back as far as this one."""
+    """Reports that the volume returned to older contents, while other volumes of its stack kept later writes."""
     if ahead := ahead_of(snapshot, volume.spec.name, volume.rewind):
         to = show_time(seconds_of(volume.rewind.to), "", seconds=True)
         shown = some_of([f"{name} (up to {show_time(at, '', seconds=True)})" for name, at in ahead.items()], MAX_NAMED)
@@ -277,10 +281,11 @@ def _to_read(snapshot: Snapshot, node: types.Node, volume: str) -> str:
 
 
 def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
-    """Names the contents that other nodes have of a volume that is in use on this node, except its `leftovers`.
+    """Reports the contents that other nodes have of a volume that is in use on `node_id`.
 
-    Older ones are safe to remove, once their node has compared them with the volume. So are those that the member of a quorum
-    has given up, because it must never use them again."""
+    The leftovers of moves are omitted, because `leftovers` reports them. Older contents are safe to remove once their
+    node has compared them with the volume. So are contents that a quorum member has given up, because it must never use
+    them again."""
     found = candidates(snapshot, name)
     ours = on_node(found, node_id, own=True)
     shown: list[str] = []
@@ -318,7 +323,9 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
 
 
 def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:  # noqa: C901
-    """Names the volumes NAME.before-TIME, which no prune removes. It leaves out those that `volume rm` cannot remove now."""
+    """Reports the volumes NAME.before-TIME, which keep replaced contents and which no prune removes.
+
+    Volumes that `volume rm` cannot remove now are omitted."""
     kept: dict[str, list[tuple[types.UsedVolume, types.Node]]] = {}
     for node in snapshot.nodes:
         if node.status.state == types.NODE_STATE_READY:
@@ -348,7 +355,7 @@ def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:  # noqa: C901
 
 
 def _is_set_aside(node: types.Node, name: str) -> bool:
-    """Whether it is an anonymous volume that goes by itself."""
+    """Whether the volume is an anonymous one that was set aside, and will be removed automatically."""
     return any(each.volume.name == name for each in node.set_aside)
 
 

@@ -66,14 +66,16 @@ def advise_task(snapshot: Snapshot, task: Task) -> str:
 
 
 def explain_wait(snapshot: Snapshot, task: Task) -> str:
-    """The task's message. If it waits for its data, the advice takes the place of the hint where to find that."""
+    """The task's status message. For a task that waits for its data, the result has the problem and the full advice."""
     if cause_of(task.status) != TASK_CAUSE_AWAITS_DATA or not (advice := advise_task(snapshot, task)):
         return task.status.message
     return f"{task.status.remedy.problem}; {advice}"
 
 
 def advise(snapshot: Snapshot, task: Task, spec: TaskSpec, remedy: Remedy) -> str:
-    """The advice for one cause. `spec` is that of the task's whole pod. Empty if the cause names a node that is gone since."""
+    """The advice for a task that waits for its data for the reason in `remedy`.
+
+    `spec` covers the task's whole pod. Empty if `remedy` names a node that has been removed since."""
     service, data = snapshot.services.get(task.service_id) or Service(), remedy.data
     volume = _volume_of(snapshot, task, data)
     node, other = snapshot.nodes.get(data.node_id), snapshot.nodes.get(remedy.other_node_id)
@@ -111,7 +113,7 @@ def _volume_of(snapshot: Snapshot, task: Task, data: SlotData) -> Volume:
 
 
 class _Release(NamedTuple):
-    """What a slot has on one node, and the commands that give it up."""
+    """The volumes that a slot has on one node, and the commands that let the slot start without its data there."""
 
     volumes: list[str]
     of_directories: str  # empty if it has none
@@ -169,7 +171,9 @@ def _to_remove(snapshot: Snapshot, node: Node) -> str:
 
 
 def _volumes_beside(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData) -> list[str]:
-    """The names of the slot's volumes without a primary node on the node of `data`, and of `data` if that is a volume."""
+    """The names of the slot's volumes that are on the same node as `data`, and have no primary node.
+
+    If `data` is a volume, the result includes it."""
     plain = [each.name for each in volumes_of(snapshot, task, spec) if each.node_id == data.node_id]
     names = [name for name in plain if not volume_named(snapshot, name).home.node_id]
     if data.kind == SlotData.KIND_VOLUME and data.name not in names:
@@ -202,7 +206,7 @@ def _with_data(snapshot: Snapshot, task: Task, service: Service, node: Node, *, 
 
 
 def _named(snapshot: Snapshot, task: Task, service: Service, names: Sequence[str]) -> Iterator[str]:
-    """How `volume promote` names these volumes of this slot, and of no other node."""
+    """Yields the arguments for `volume promote` that select these volumes of this slot, and none on another node."""
     own: dict[str, str] = {}
     for each in places_of_service(snapshot, service, names) if service.id else ():
         if each.data.slot == task.slot:
@@ -230,7 +234,8 @@ def _reuniting_commands(snapshot: Snapshot, task: Task, name: str, holder: Node,
 
 
 def _to_move(snapshot: Snapshot, task: Task) -> str:
-    """How `service move` names the task with its volumes."""
+    """The argument for `service move`: SERVICE.SLOT if each slot has its own volumes, and otherwise the service's
+    name."""
     revision = snapshot.revisions.get(task.revision_id)
     alone = task.slot and revision is not None and has_slot_volumes(revision.spec.task)
     return f"{task.service_name}.{task.slot}" if alone else task.service_name

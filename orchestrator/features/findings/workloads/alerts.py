@@ -42,7 +42,7 @@ def kind_of(alert: Alert) -> OpenKind:
 
 
 def keys_of(snapshot: Snapshot, service: Service) -> list[ReadingKey]:
-    """The readings that the service needs."""
+    """The keys of the PromQL expressions to evaluate for the service: its alerts, its latency and its autoscaling."""
     kinds: list[str] = [kind_of(alert) for alert in active_alerts(snapshot, service)]
     if not (service.removing or service.stopped):
         kinds += [SLOW] if service.spec.routes else []
@@ -51,7 +51,9 @@ def keys_of(snapshot: Snapshot, service: Service) -> list[ReadingKey]:
 
 
 def last_reading(snapshot: Snapshot, readings: Mapping[ReadingKey, Reading], service: Service, kind: str) -> Reading:
-    """Until Prometheus has answered this manager, an alert fires if the webhook was told so."""
+    """Prometheus's last result for one expression of the service.
+
+    Until Prometheus has answered this manager, an alert keeps firing if a notification about it was sent."""
     if (reading := readings.get((service.id, kind))) is not None:
         return reading
     cluster, team = snapshot.cluster, snapshot.teams.owner_of(service.spec.name)

@@ -1,4 +1,4 @@
-"""Images of the swarm's own that services or their builds need, and that fewer than two nodes have."""
+"""Reports images that the swarm stores itself, if services or builds need them and fewer than two nodes have them."""
 
 from collections.abc import Iterator
 

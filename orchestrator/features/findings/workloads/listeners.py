@@ -35,7 +35,7 @@ def listener_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def _of_service(snapshot: Snapshot, service: types.Service, reports: Reports) -> Iterator[Finding]:
-    """One finding, for the port that most tasks have closed."""
+    """Yields at most one finding for the service, about the port that is closed in the most tasks."""
     routed = routed_service(service, snapshot.revisions.of_service(service.id))
     ingress = snapshot.networks.ingress()
     by_port: dict[tuple[int, str], list[types.ClosedTask]] = defaultdict(list)

@@ -21,7 +21,7 @@ REPEATED = 3  # kills from which they are a problem
 def memory_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Reports services whose processes were killed for lack of memory.
 
-    Only the current revision counts, so a higher limit ends the finding."""
+    Tasks of earlier revisions are ignored, so a higher limit ends the finding."""
     for service in snapshot.services:
         if service.removing or service.stopped or service.spec.task.HasField("one_off"):
             continue

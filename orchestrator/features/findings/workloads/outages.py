@@ -1,4 +1,4 @@
-"""Tells a service that is down or not ready from one that starts for the first time, or that has no task on purpose."""
+"""Decides whether a service is down or not ready, as opposed to starting for the first time or idle on purpose."""
 
 from collections.abc import Iterator, Sequence
 
@@ -47,7 +47,7 @@ def why_down(
 
 
 def abandoned_findings(service: types.Service, tasks: Sequence[types.Task], counts: Counts) -> Iterator[Finding]:
-    """Tasks that nothing will start: they have exited with 0, or their global service fits no node."""
+    """Reports missing tasks that nothing will start: they exited with 0, or no node can run their global service."""
     name = service.spec.name
     if service.stopped or is_job(service.spec) or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
         return
@@ -80,7 +80,9 @@ def _last_run(tasks: Sequence[types.Task]) -> types.Task | None:
 
 
 def unready_task(snapshot: Snapshot, service: types.Service, counts: Counts, now: float) -> types.Task | None:
-    """A task whose container runs but does not serve, although its slot has served. An update may take its time."""
+    """A task whose container runs but is not ready, or None.
+
+    This includes a restarted task that starts too slowly. A task that starts during an update may take longer."""
     if counts.healthy >= counts.left or is_job(service.spec):
         return None
     grace_period = RESTART + seconds_of(service.spec.task.container.health.start_period)

@@ -141,7 +141,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
 def _progress(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: Counts, now: float
 ) -> Iterator[Finding]:
-    """A service whose tasks have not failed, but do not all serve."""
+    """Reports a service that is stalled, down, not ready or still starting, although its tasks have not failed."""
     name, missing, unplaced = service.spec.name, _is_missing(found), _unplaced(tasks)
     reason = stall_reason(snapshot, service, now) if missing or _is_updating(service) else ""
     lacks_node = bool(unplaced or (reason and kept_nodes(snapshot, service)))
@@ -170,7 +170,9 @@ def _progress(
 
 
 def _is_missing(found: Counts) -> bool:
-    """Whether an expected task that the controllers want does not run. `abandoned_findings` has the others."""
+    """Whether fewer tasks run than the controllers try to run.
+
+    `abandoned_findings` reports the missing tasks that the controllers will not start."""
     return found.running < min(found.left, found.expected)
 
 
@@ -187,7 +189,9 @@ def _severity(service: types.Service, found: Counts) -> str:
 
 
 def _finishing(snapshot: Snapshot, service: types.Service, now: float) -> Iterator[Finding]:
-    """The old tasks that take long to stop, with the deadline of the last. Sidecars only wait for their main task."""
+    """Reports old tasks that take long to stop, with the latest deadline.
+
+    Sidecars are omitted, because they only wait for their main task."""
     name, tasks = service.spec.name, snapshot.tasks.of_service(service.id)
     if old := [task for task in tasks if is_finishing(snapshot, task, now) and not task.partner_id]:
         last = max(old, key=lambda task: stop_deadline(snapshot, task))
@@ -246,7 +250,7 @@ def _canary(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now:
 
 
 def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float) -> Iterator[Finding]:
-    """What happened to the service recently, although its tasks run now."""
+    """Reports recent restarts, a recent rollback, and data that the service has left on other nodes."""
     name, update = service.spec.name, service.update_status
     if again := late_crashes(service, tasks, now):
         yield finding(
@@ -287,7 +291,7 @@ def _after_rollback(snapshot: Snapshot, service: types.Service) -> str:
 
 
 def _rotation_to_repeat(snapshot: Snapshot, service: types.Service) -> str:
-    """The command, if the failed update came from one that gave a secret or config new content. Otherwise empty."""
+    """The `secret update` or `config update` command to repeat, if that caused the failed update. Otherwise empty."""
     last = next((edit for edit in reversed(service.edits) if edit.revision_id != edit.served_revision_id), None)
     if last is None or last.release or (failed := snapshot.revisions.get(last.revision_id)) is None:
         return ""
@@ -297,7 +301,7 @@ def _rotation_to_repeat(snapshot: Snapshot, service: types.Service) -> str:
 
 
 def _file_ids(task: types.TaskSpec) -> dict[str, str]:
-    """The versions of its secrets and configs, by the command that changes each."""
+    """The ids of the task's secrets and configs, keyed by the command that updates each."""
     secrets = {swarmctl("secret update {} FILE", each.name): each.id for each in secrets_of(*containers_of(task))}
     return secrets | {swarmctl("config update {} FILE", each.name): each.id for each in configs_of(task)}
 
@@ -305,7 +309,7 @@ def _file_ids(task: types.TaskSpec) -> dict[str, str]:
 def _left_data(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float
 ) -> Iterator[Finding]:
-    """What other nodes have under the names of the volumes of a service with one task."""
+    """Reports volumes of a single-replica service that also exist on other nodes, if its task started recently."""
     named = [name for name in local_volumes(snapshot, service.spec.task, with_fresh=False) if "{{" not in name]
     if (
         not named
@@ -329,7 +333,7 @@ def _running(counts: Counts) -> str:
 
 
 def _last_ended(service: types.Service) -> types.JobRun | None:
-    """The last run of a job that has finished. None if there is none, or if it was replaced by another one."""
+    """The job's last finished run, ignoring runs that another run replaced. None if there is none."""
     return next((run for run in reversed(service.runs) if run.HasField("ended_at") and not run.replaced), None)
 
 
@@ -349,7 +353,7 @@ def _is_stalled(service: types.Service, tasks: Sequence[types.Task], now: float)
 
 
 def _advice(snapshot: Snapshot, service: types.Service, failed: types.Task | None) -> str:
-    """The command that helps. Tasks that never started have no logs."""
+    """The advice for a failed task. A rejected task has no logs, so its advice depends on the cause."""
     name = service.spec.name
     if failed is None or failed.status.state != types.TASK_STATE_REJECTED:
         return swarmctl("service logs --all {}", name)

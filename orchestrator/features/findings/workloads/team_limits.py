@@ -1,4 +1,4 @@
-"""Services and volumes that have met a limit of their team, and teams that have no limits."""
+"""Reports services and volumes that have reached a limit of their team, and teams that have no limits."""
 
 import re
 from collections import defaultdict
@@ -65,7 +65,7 @@ def _unlimited(cluster: types.Cluster | None) -> Iterator[Finding]:
 
 
 def _destination(snapshot: Snapshot, report: types.LimitReport) -> str:
-    """The refused destination, written as a value of the allowance."""
+    """The refused destination, in the form that `team update --allow-add egress=` takes."""
     address, _, port = report.refused.partition(":")
     is_gateway = any(address == network.gateway.partition("/")[0] for network in snapshot.networks)
     return f"{HOST}:{port}" if is_gateway else report.refused
@@ -106,9 +106,9 @@ def _large_volume(team: TeamSpec, service: types.Service, node: types.Node, repo
 
 
 def _misplaced(snapshot: Snapshot, team: TeamSpec, service: types.Service) -> Iterator[Finding]:
-    """Reports tasks that run against their team's constraints.
+    """Reports tasks on nodes that their team's constraints exclude.
 
-    As with the service's own constraints, a running task stays where it is."""
+    As with the service's own constraints, the swarm does not move a running task."""
     constraints = list(map(parse_constraint, team.constraints))
     if not constraints:
         return

@@ -1,4 +1,4 @@
-"""Runs one job."""
+"""Reads one `AcmeJob` from the standard input, runs it, and writes its results to the standard output."""
 
 import contextlib
 import logging

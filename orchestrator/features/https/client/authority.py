@@ -35,7 +35,9 @@ class HttpChallengeFailed(Problem):
 
 
 def order(job: AcmeJob, domain: str, *, by_dns: bool = False) -> Issued:
-    """Uses DNS-01 or HTTP-01. Raises Problem."""
+    """Orders a certificate for the domain, with the challenge DNS-01 if `by_dns` is set, and HTTP-01 otherwise.
+
+    Raises Problem."""
     key = ec.generate_private_key(ec.SECP256R1())
     with _connected(job, by_dns=by_dns) as client, contextlib.ExitStack() as records:
         _log_in(client, job.spec.email)
@@ -61,7 +63,10 @@ def order(job: AcmeJob, domain: str, *, by_dns: bool = False) -> Issued:
 
 
 def suggested_renewals(job: AcmeJob, domains: Iterable[str]) -> dict[str, float]:
-    """Stops at the first error. Domains without a suggestion keep the time that follows from their validity."""
+    """Asks the authority when to renew the certificate of each domain. Returns the times by domain.
+
+    It stops at the first error. A domain without a suggestion keeps the renewal time that follows from its
+    certificate's validity."""
     issued, suggested = [domain for domain in domains if job.chains[domain]], {}
     if issued:
         with contextlib.suppress(Problem), _connected(job) as client:
@@ -91,7 +96,7 @@ def _log_in(client: ClientV2, email: str) -> None:
 
 @contextlib.contextmanager
 def _connected(job: AcmeJob, *, by_dns: bool = False) -> Iterator[ClientV2]:
-    """Turns all errors of the block into a Problem."""
+    """Yields a client for the job's ACME authority. Turns the errors of the block into a Problem."""
     key = JWKEC(key=load_pem_private_key(job.account_key_pem, None))
     network = ClientNetwork(key, alg=ES256, user_agent=f"swarmctl/{VERSION}", timeout=REQUEST_TIMEOUT)
     network.session.mount("https://", TrustingAdapter())

@@ -1,6 +1,8 @@
-"""Checks that the addresses of a domain lead to a proxy of this swarm, by the request that the authority will make.
+"""Checks that the addresses of a domain lead to a proxy of this swarm. It sends the same HTTP request as the ACME
+authority will.
 
-It follows the rules of Let's Encrypt: private addresses do not count, and redirects may lead to any name on port 80 or 443.
+It follows the rules of Let's Encrypt: private addresses are ignored, and redirects may lead to any name on port 80 or
+443.
 """
 
 import contextlib
@@ -39,9 +41,11 @@ class _Response(NamedTuple):
 
 
 def check_domain(job: AcmeJob, domain: str) -> str:
-    """Returns the address of an AAAA record if this host lacks IPv6 to check it. Raises Problem.
+    """Checks that the domain's addresses lead to a proxy of this swarm. Raises Problem if they do not.
 
-    The resolver comes first, because a private authority may share its view of DNS."""
+    Returns the address of an AAAA record that this host cannot check because it lacks IPv6, or "". The resolver's
+    addresses are tried before those of the zone's name servers, because a private authority may see the same records as
+    the resolver."""
     cached = _addresses(job, domain)
     try:
         return _check_addresses(job, domain, cached)

@@ -48,9 +48,10 @@ def check_zone(job: AcmeJob, domain: str) -> None:
 
 
 def _record_name(job: AcmeJob, domain: str) -> str:
-    """The name of the domain's record for DNS-01.
+    """Returns the name of the domain's TXT record for DNS-01.
 
-    A CNAME moves the record, unless it comes from a wildcard record and so applies to every other label too."""
+    If `_acme-challenge` has a CNAME, its target is returned. A CNAME from a wildcard record is ignored, because it
+    applies to every other label too."""
     parent = domain.removeprefix(WILDCARD)
     name = f"{_LABEL}.{parent}"
     with contextlib.suppress(DNSException):  # the authority may still see the record
@@ -150,7 +151,10 @@ def _correct(job: AcmeJob) -> str:
 
 @contextlib.contextmanager
 def published(job: AcmeJob, domain: str, value: str) -> Iterator[None]:
-    """The record exists during the block. Raises Problem."""
+    """Publishes the domain's TXT record for DNS-01, waits for the name servers to have it, and deletes it after the
+    block.
+
+    Raises Problem."""
     name = _record_name(job, domain)
     client = _client(job, name)
     with _calling(job, "did not create the TXT record"), client as records:
@@ -175,9 +179,11 @@ def update_addresses(job: AcmeJob, name: str) -> None:
 
 
 def _update_type(job: AcmeJob, name: str, type_: str, healthy: list[str]) -> Iterator[Problem]:
-    """Removes a record only while the provider lists a healthy one. So one always stays, and passes its attributes on.
+    """Adds the healthy addresses to the name's A or AAAA records, and removes the unwanted ones. Yields the problems.
 
-    It names each record by its content, because lexicon's other ways to change records can hit their neighbours."""
+    A record is removed only while the provider lists a healthy one. So one record always stays, and new ones copy its
+    attributes, such as the TTL. Each record is identified by its content, because lexicon's other ways to change a
+    record can hit the name's other records."""
     try:
         current = _listed(job, name, type_)
         missing = [address for address in healthy if address not in current]
@@ -230,7 +236,9 @@ def _create(provider: Provider, type_: str, name: str, address: str) -> None:
 
 @contextlib.contextmanager
 def _calling(job: AcmeJob, failure: str) -> Iterator[None]:
-    """Turns all errors of the block into a Problem. It quotes only the messages of a response, which may hold tokens."""
+    """Turns all errors of the block into a Problem.
+
+    Of the provider's response it quotes only the error messages, because the response may contain tokens."""
     try:
         yield
     except Exception as error:  # each provider raises its own

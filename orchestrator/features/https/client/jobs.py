@@ -79,9 +79,10 @@ def _issued(job: AcmeJob, domain: str) -> Issued:
 
 
 def _by_dns_after[T](job: AcmeJob, first: Problem, attempt: Callable[[], T]) -> T:
-    """Makes the attempt by DNS after HTTP-01 has failed.
+    """Calls `attempt`, which uses DNS-01, after HTTP-01 has failed with the problem `first`.
 
-    `first` is the problem of HTTP-01. It remains the main one if the provider refuses, which may not have this zone."""
+    Raises `first` if the swarm has no DNS provider. If the provider refuses, `first` stays the main problem, because
+    the provider may not host this zone."""
     if not job.dns_settings:
         raise first
     try:

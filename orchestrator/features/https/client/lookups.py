@@ -29,12 +29,13 @@ def registered_domain(name: str) -> str:
 
 
 def cached(job: AcmeJob, name: str, type_: str) -> list[str]:
-    """The resolver's answer. It follows CNAMEs."""
+    """Returns the records of a name from the resolver, which may answer from its cache. The resolver follows CNAMEs."""
     return _values(_ask(_resolver(job), name, type_), type_)
 
 
 def fresh(job: AcmeJob, name: str, type_: str) -> list[str]:
-    """The first of `fresh_answers`."""
+    """Returns the records of exactly this name from the first of its zone's name servers that responds, or else from
+    the resolver."""
     return next(fresh_answers(job, name, type_))
 
 
@@ -53,7 +54,7 @@ def fresh_answers(job: AcmeJob, name: str, type_: str) -> Iterator[list[str]]:
 
 
 def canonical(job: AcmeJob, name: str) -> str:
-    """The name at the end of its CNAMEs."""
+    """Follows the name's chain of CNAMEs, and returns the name at its end."""
     for _ in range(MAX_CNAMES):
         if not (targets := fresh(job, name, "CNAME")):
             return name

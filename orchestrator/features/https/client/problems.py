@@ -1,4 +1,4 @@
-"""The error that ends a check or an order."""
+"""The error that ends the check of a domain or the order of a certificate."""
 
 from swarm.v1.acme_pb2 import AcmeResult
 from swarm.v1.site_certificates_pb2 import SiteProblem
@@ -15,7 +15,7 @@ class Problem(Exception):
 
 
 def reason(error: BaseException) -> str:
-    """The first cause of an error. The HTTP libraries wrap it several times."""
+    """Returns the text of an error's root cause. The HTTP libraries wrap that cause several times."""
     while (cause := error.__cause__ or error.__context__) is not None:
         error = cause
     return str(getattr(error, "strerror", None) or error) or type(error).__name__

@@ -9,7 +9,9 @@ from swarm.host.tls import client_context
 
 
 class TrustingAdapter(HTTPAdapter):
-    """Verifies servers with `client_context`. That of urllib3 is stricter than curl, and ignores the host's CAs."""
+    """Verifies servers with the swarm's TLS context, `client_context`.
+
+    The default context of urllib3 is stricter than curl, and ignores the host's CAs."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -58,7 +58,9 @@ class Checkout:
         (self._git_directory / name).write_text(value)
 
     def _taken(self, name: str) -> str:
-        """Removes a record. So the next poll finds none if this one fails before it records a new value."""
+        """Returns the value that `_record` has stored under `name`, or "", and deletes it.
+
+        So the next poll finds no value if this poll fails before it records a new one."""
         file = self._git_directory / name
         value = file.read_text() if file.exists() else ""
         file.unlink(missing_ok=True)

@@ -17,7 +17,9 @@ _MAX_KNOWN_HOSTS = 8192  # characters
 
 
 def _head(url: str, branch: str) -> tuple[str, str]:
-    """The full name of the branch or tag, and its commit."""
+    """Asks the server for the branch or tag.
+
+    Returns its full ref name and its commit. Raises Failed if it does not exist."""
     refs = ["HEAD"]
     if branch:
         refs = [f"refs/heads/{branch}", f"refs/tags/{branch}", branch, f"refs/heads/{branch.removeprefix('origin/')}"]

@@ -57,7 +57,7 @@ class Pointer(NamedTuple):
     def kept(self) -> Path:
         """The path at which the cache keeps the downloaded file.
 
-        It includes the mode, because all names of a file have the same mode."""
+        The path includes the file's mode, because all hard links to a file have the same mode."""
         return _KEPT / f"{self.oid}-{self.file.stat().st_mode:o}"
 
 
@@ -180,7 +180,9 @@ class Downloads:
 
 
 def _restored(pointer: Pointer) -> bool:
-    """Whether an earlier poll has downloaded its file."""
+    """Replaces the pointer with its file from the cache, if an earlier poll has downloaded that.
+
+    Returns whether it did."""
     if not (kept := pointer.kept).exists():
         return False
     pointer.file.unlink()
@@ -201,7 +203,7 @@ def _trusting(*ca_files: Path) -> ssl.SSLContext:
 
 
 class _Elsewhere(Exception):
-    """Says where a file is, and what to do."""
+    """An LFS file is at a URL that must not be used. The message says where the file is, and what to do."""
 
 
 def _message(response: HTTPResponse) -> str:

@@ -98,7 +98,9 @@ def free_bytes() -> int:
 
 
 def explained(printed: str) -> str:
-    """Our advice or Git's complaint, and what the server said. Over ssh, its words have no prefix."""
+    """Turns the error output of Git into one message: our advice or Git's own error, and then what the server said.
+
+    Over ssh, the server's lines lack the prefix `remote:`, so they are treated as Git's own."""
     lines = [line for line in printed.splitlines() if not line.startswith(_CHATTER)]
     said = " ".join(line.removeprefix("remote:").strip(" =") for line in lines if line.startswith("remote:")).strip()
     others = " ".join(re.sub("^(fatal|error): ", "", line) for line in lines if not line.startswith("remote:")).strip()

@@ -26,7 +26,9 @@ class Remote(NamedTuple):
         return f"{self.user}@{self.host}:{self.path}"
 
     def sibling(self, url: str) -> Remote | None:
-        """The repository of a submodule, by our own protocol, so that our credentials fit. None on another server."""
+        """Returns the repository at a submodule's `url`, or None if that is on another server.
+
+        The result uses the protocol of this repository, so that the same credentials work."""
         if url.startswith(("./", "../")):
             return self._replace(path=posixpath.normpath(posixpath.join(self.path, url)))
         other = parsed(url)

@@ -15,9 +15,9 @@ from orchestrator.features.delivery.sources.confined.remotes import parsed
 
 
 def update(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -> dict[str, str]:
-    """Brings the workspace to the newest commit.
+    """Brings the workspace to the newest commit, and returns fields of `Polled`. Raises Failed.
 
-    Returns fields of `Polled`. Raises Failed. Exits with an error if the workspace cannot be trusted any more."""
+    After a disk error the workspace may be damaged, so the process exits with an error."""
     result = {"commit": head}
     try:
         is_reused = any(Path(CACHE).iterdir())
