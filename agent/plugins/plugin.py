@@ -25,7 +25,7 @@ from agent.plugins.launch import PluginLaunch, PluginPaths
 from agent.runtime.interface import ContainerPhase
 from agent.volumes.mounting import is_mounted
 from agent.volumes.plugins.drivers import probe
-from agent.volumes.plugins.protocol import Endpoint, masks_of, quoted
+from agent.volumes.plugins.protocol import Endpoint, masks_of, sanitize_message
 
 log = logging.getLogger(__name__)
 
@@ -56,7 +56,7 @@ class ManagedPlugin:
                 error = await self._until_exit(plugin, endpoint)
             except (SwarmError, OSError) as failure:
                 error = f"cannot start: {failure}"
-            error = quoted(error, endpoint.secrets)
+            error = sanitize_message(error, endpoint.secrets)
             log.warning("plugin %s %s", plugin.spec.name, error)
             self._drivers.set_managed(_state(plugin, error))
             if clock.monotonic() - began > STABLE_AFTER:

@@ -31,7 +31,7 @@ from agent.volumes.replication.earlier_copies import earlier_copy
 from agent.volumes.replication.freezing import Freezer, Frozen
 from agent.volumes.replication.generations import activate, superseded_name
 from agent.volumes.replication.snapshots import CONTENT, snapshot
-from agent.volumes.replication.together import together
+from agent.volumes.replication.together import capture_with_other_nodes
 from agent.volumes.reports import list_volumes
 from agent.volumes.store import VolumeStore
 
@@ -121,7 +121,7 @@ class NodeVolumesService(NodeVolumesServicer):
             yield node.BackUpTogetherResponse(results=await backups.make(repositories, frozen, label))
 
         waits = node.BackUpTogetherResponse(waits=True)
-        async with aclosing(together(back_up, self.freezer.frozen, signals(), waits)) as responses:
+        async with aclosing(capture_with_other_nodes(back_up, self.freezer.frozen, signals(), waits)) as responses:
             async for response in responses:
                 yield response
 
@@ -135,13 +135,13 @@ class NodeVolumesService(NodeVolumesServicer):
     ) -> AsyncIterator[node.CloneVolumesResponse]:
         clone = partial(self._clone, await anext(requests, node.CloneVolumesRequest()))
         waits = node.CloneVolumesResponse(waits=True)
-        async with aclosing(together(clone, self.freezer.frozen, requests, waits)) as responses:
+        async with aclosing(capture_with_other_nodes(clone, self.freezer.frozen, requests, waits)) as responses:
             async for response in responses:
                 yield response
 
     def _clone(self, request: node.CloneVolumesRequest, frozen: Frozen) -> AsyncGenerator[node.CloneVolumesResponse]:
         from agent.volumes.replication.cloning import clone
-        from agent.volumes.upgrades import keep_for_release
+        from agent.volumes.upgrades import keep_release_snapshot
 
         if request.are_snapshots:
             for each in request.volumes:
@@ -149,7 +149,7 @@ class NodeVolumesService(NodeVolumesServicer):
                     each.source
                 ):
                     raise InvalidArgument(f"{each.name} is not the name of a snapshot of {each.source}")
-            return clone(self.volumes, request, frozen, self.clock, partial(keep_for_release, self.volumes))
+            return clone(self.volumes, request, frozen, self.clock, partial(keep_release_snapshot, self.volumes))
         for each in request.volumes:
             if not _checked(each.name).startswith(f"{request.stack}_") or _checked(each.source) == each.name:
                 raise InvalidArgument(f"{each.name} is not a new volume of the stack {request.stack[:80]}")

@@ -38,7 +38,7 @@ from agent.containers.backends import Backends
 from agent.containers.container import Container
 from agent.containers.writes import file_time
 from agent.host.file_trees import FoundFile, regular_files
-from agent.tasks.inheritance import IMAGE_FILES_LABEL, TAKEN_BACK_LABEL, TARGET_LABEL, inherited_by, may_last
+from agent.tasks.inheritance import IMAGE_FILES_LABEL, TAKEN_BACK_LABEL, TARGET_LABEL, inherited_by, keepable_volumes
 
 log = logging.getLogger(__name__)
 
@@ -63,7 +63,7 @@ class TaskFacts:
 
 
 @dataclass(frozen=True)
-class _Own:
+class _TemporaryVolume:
     """An anonymous volume that is removed with its task, unless it gets a lasting name."""
 
     name: str
@@ -76,7 +76,7 @@ class AnonymousVolumes:
 
     def __init__(self, container: Container, backends: Backends, facts: Callable[[], TaskFacts]) -> None:
         self._container, self._backends, self._store, self._facts = container, backends, backends.volumes, facts
-        self._own: dict[str, _Own] = {}  # by target
+        self._own: dict[str, _TemporaryVolume] = {}  # by target
         self._known: dict[str, AnonymousVolume] = {}  # the same
         self._settled: dict[str, AnonymousVolume.Writes.ValueType] = {}  # the same; without what may still change
         self._ready_time: float | None = None
@@ -155,19 +155,19 @@ class AnonymousVolumes:
             facts = self._facts()
             if facts.spec is None or not keeps_anonymous_volumes(facts.spec):
                 return
-            self._own = self._own or await self._find_own(facts.task.id)
+            self._own = self._own or await self._find_temporary_volumes(facts.task.id)
             for target, own in self._own.items():
                 self._known.setdefault(target, AnonymousVolume(target=target, has_image_files=own.has_image_files))
                 if (has_stopped or not own.has_image_files) and await asyncio.to_thread(
                     self._is_written, facts, target
                 ):
-                    await self._keep(facts.task, target, own)
+                    await self._rename_to_keep(facts.task, target, own)
             self._update_known(facts.task, has_stopped=has_stopped)
             for each in self._known.values():
                 if self._ready_time is not None and self._may_change(each.target):
                     each.ready_time = self._ready_time
                 if each.name and not each.is_unused and self._may_change(each.target):
-                    await self._judge(facts, each)
+                    await self._classify_writes(facts, each)
             self._was_interchangeable = facts.task.is_interchangeable
 
     def _may_change(self, target: str) -> bool:
@@ -175,30 +175,32 @@ class AnonymousVolumes:
         known = self._known[target]
         return not (known.has_image_files or known.is_unused) and self._settled.get(target) != LASTING
 
-    async def _find_own(self, task_id: str) -> dict[str, _Own]:
+    async def _find_temporary_volumes(self, task_id: str) -> dict[str, _TemporaryVolume]:
         """The anonymous volumes that would be removed with the task, by mount target.
 
         The targets come from the volumes' labels, which survive a power cut. Volumes of earlier releases have no
         labels, so the container's spec and image give their targets."""
         store, prefix = self._store, settings.anonymous_volume(task_id, "")
-        names = {name for name in (*store.used_by(task_id), *store.anonymous_of(task_id)) if name.startswith(prefix)}
+        names = {
+            name for name in (*store.used_by(task_id), *store.anonymous_volumes_of(task_id)) if name.startswith(prefix)
+        }
         labelled = {name: labels for name in names if TARGET_LABEL in (labels := store.labels(name))}
         found = {
-            each[TARGET_LABEL]: _Own(name, each[IMAGE_FILES_LABEL] == "true", TAKEN_BACK_LABEL in each)
+            each[TARGET_LABEL]: _TemporaryVolume(name, each[IMAGE_FILES_LABEL] == "true", TAKEN_BACK_LABEL in each)
             for name, each in labelled.items()
         }
         if others := names - labelled.keys():
             view = await self._container.inspect()
             volumes = settings.volumes_of(task_id, view.spec.task.container, settings.image_config(view))
-            for each in may_last(task_id, volumes):
+            for each in keepable_volumes(task_id, volumes):
                 if each.name in others and not each.read_only:
                     had_files = await asyncio.to_thread(self._began_with_files, each.name)
-                    found[normpath(each.target)] = _Own(each.name, had_files)
+                    found[normpath(each.target)] = _TemporaryVolume(each.name, had_files)
         return found
 
     def _began_with_files(self, name: str) -> bool:
         filled_at = self._store.created_at(name)
-        files = (each.status for each in _files(self._store.path(name)))
+        files = (each.status for each in _nonempty_files(self._store.path(name)))
         return any(each.st_mtime < filled_at and each.st_ctime <= filled_at for each in files)
 
     def _is_written(self, facts: TaskFacts, target: str) -> bool:
@@ -206,13 +208,13 @@ class AnonymousVolumes:
         if own.is_taken_back:
             return exists(self._store.path(own.name))
         filled_at = self._store.created_at(own.name) if own.has_image_files else 0.0
-        return any(_is_newer(each, filled_at) for each in self._data_files(facts, own.name, target))
+        return any(_was_written_after(each, filled_at) for each in self._data_files(facts, own.name, target))
 
     def _data_files(self, facts: TaskFacts, name: str, target: str) -> Iterator[FoundFile]:
-        files = _files(self._store.path(name))
+        files = _nonempty_files(self._store.path(name))
         return (each for each in files if is_data_file(f"{target}/{each.path}", is_database=facts.is_database))
 
-    async def _judge(self, facts: TaskFacts, volume: AnonymousVolume) -> None:
+    async def _classify_writes(self, facts: TaskFacts, volume: AnonymousVolume) -> None:
         """Sets `volume.writes`, which says whether the task wrote the data during its start or afterwards.
 
         A task without a check or an expected port may never signal readiness. Until that is known, its writes are
@@ -230,9 +232,9 @@ class AnonymousVolumes:
             volume.writes = writes if will_be_ready or not facts.has_started else most_lasting(writes, own)
             return
         if since and target not in self._settled and not volume.was_filled:
-            volume.was_filled = await asyncio.to_thread(has_file, lambda file: not _is_newer(file, since))
+            volume.was_filled = await asyncio.to_thread(has_file, lambda file: not _was_written_after(file, since))
         if most_lasting(writes, own) != writes and await asyncio.to_thread(
-            has_file, lambda file: _is_newer(file, since)
+            has_file, lambda file: _was_written_after(file, since)
         ):
             writes = own
         volume.writes = self._settled[target] = writes
@@ -240,7 +242,7 @@ class AnonymousVolumes:
             with suppress(OSError):  # a full disk must not keep the status from saying it
                 await store.change(store.add_labels, name, {WRITES_LABEL: str(writes)})
 
-    async def _keep(self, task: types.Task, target: str, own: _Own) -> None:
+    async def _rename_to_keep(self, task: types.Task, target: str, own: _TemporaryVolume) -> None:
         store = self._store
         if own.has_image_files:
             # Not the current time: a host that returns late would replace what later tasks have written elsewhere.
@@ -257,7 +259,7 @@ class AnonymousVolumes:
         else:
             await store.provide(task.id, types.VolumeSpec(name=name), None, is_new=False)
 
-    def _renamed(self, task: types.Task) -> list[str]:
+    def _renamed_targets(self, task: types.Task) -> list[str]:
         """The mount targets of the slot's anonymous volumes that already have a lasting name on this node."""
         names = (path.name for path in self._backends.directories.volumes.glob("*.anonymous-*"))
         return [self._store.labels(name).get(TARGET_LABEL, "") for name in names if belongs_to(task, name)]
@@ -280,13 +282,13 @@ class AnonymousVolumes:
                 # A power cut may empty the list of the used volumes.
                 is_unused = target in known or (not has_stopped and each.name not in store.used_by(task.id))
                 name(target, each.name, is_unused=is_unused)
-        renamed = self._renamed(task) if has_stopped else ()  # the record may be lost
+        renamed = self._renamed_targets(task) if has_stopped else ()  # the record may be lost
         for target in (*known, *inherited, *renamed):
             if exists(store.path(own := lasting_name(task, target))):
                 name(target, own)
 
 
-def _is_newer(file: FoundFile, moment: float) -> bool:
+def _was_written_after(file: FoundFile, moment: float) -> bool:
     """Whether the file was written after `moment`.
 
     A change of the owner is not a write. A file that was renamed, or copied with its date, is detected by the
@@ -295,8 +297,8 @@ def _is_newer(file: FoundFile, moment: float) -> bool:
 
 
 def _last_change(root: Path) -> float:
-    return max((each.status.st_ctime for each in _files(root)), default=0.0)
+    return max((each.status.st_ctime for each in _nonempty_files(root)), default=0.0)
 
 
-def _files(root: Path) -> Iterator[FoundFile]:
+def _nonempty_files(root: Path) -> Iterator[FoundFile]:
     return (each for each in regular_files(root) if each.status.st_size)

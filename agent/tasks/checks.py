@@ -17,7 +17,7 @@ from agent.tasks.closed_ports import ExpectedPorts
 from agent.tasks.host import ServiceKey, TaskHost
 from agent.tasks.pods import PodReadiness
 from agent.tasks.ports import AwaitedPorts
-from agent.tasks.readiness import Readiness, is_late
+from agent.tasks.readiness import Readiness, is_start_timeout_over
 from agent.tasks.route_checks import RouteChecks
 
 
@@ -65,7 +65,7 @@ class TaskChecks:
 
     @property
     def has_readiness(self) -> bool:
-        is_awaited = bool(self._worker.task.sidecars or self._awaited_ports() or self._first_ports())
+        is_awaited = bool(self._worker.task.sidecars or self._awaited_ports() or self._first_deployment_ports())
         return self._worker.spec is not None and (is_awaited or has_check(self._spec.task.container.readiness))
 
     async def watch_health(
@@ -117,12 +117,12 @@ class TaskChecks:
             self._backends,
             partial(worker.container.retry, "its ports cannot be read", read),
             self._awaited_ports,
-            self._first_ports,
+            self._first_deployment_ports,
             self._route_problem,
             worker.pod.post,
             self._start_timeout,
             worker.task.expected.has_deadline,
-            self._may_convert,
+            self._may_convert_without_timeout,
             self._last_write,
         )
 
@@ -140,15 +140,15 @@ class TaskChecks:
         return self._worker.status.state < types.TASK_STATE_RUNNING
 
     @property
-    def _may_convert(self) -> bool:
+    def _may_convert_without_timeout(self) -> bool:
         is_set = self._spec.task.container.HasField("start_timeout")
         return self._is_starting and has_no_start_timeout(self._worker.task) and not is_set
 
     def _is_converting(self) -> bool:
         """Whether a new version may still be converting its data files, so that its health check cannot pass yet."""
         now, written_at = self._clock.monotonic(), self._last_write()
-        has_time = not is_late(self._start_timeout, now - self.started_at, now - written_at)
-        return self._may_convert or (self._is_starting and written_at > -inf and has_time)
+        has_time = not is_start_timeout_over(self._start_timeout, now - self.started_at, now - written_at)
+        return self._may_convert_without_timeout or (self._is_starting and written_at > -inf and has_time)
 
     async def _wait_for_delay(self, check: types.HealthConfig) -> None:
         if (left := self.started_at + seconds_of(check.delay) - self._clock.monotonic()) > 0:
@@ -157,8 +157,10 @@ class TaskChecks:
     def _awaited_ports(self) -> AwaitedPorts:
         return AwaitedPorts.of(self._worker.task, self._spec, self._network.ports_of(self._worker.task))
 
-    def _first_ports(self) -> AwaitedPorts:
-        return AwaitedPorts.at_first(self._worker.task, self._spec, self._network.ports_of(self._worker.task))
+    def _first_deployment_ports(self) -> AwaitedPorts:
+        return AwaitedPorts.for_first_deployment(
+            self._worker.task, self._spec, self._network.ports_of(self._worker.task)
+        )
 
     async def _route_problem(self) -> str:
         awaited, checks = self._awaited_ports(), self._worker.task.expected.route_checks

@@ -44,7 +44,7 @@ class ExpectedPorts:
         return ranked[:MAX_LISTENERS]
 
 
-def may_forward(spec: types.ServiceSpec) -> bool:
+def may_forward_ports(spec: types.ServiceSpec) -> bool:
     added = (name.upper().removeprefix("CAP_") for name in spec.task.container.capabilities_add)
     return spec.task.container.privileged or any(name in _MAY_FORWARD for name in added)
 
@@ -61,7 +61,7 @@ def expected_ports(mirror: Mirror) -> Iterator[tuple[str, ExpectedPorts]]:
     """Yields the id and the expected ports of each task that should listen."""
     for task in mirror.tasks.values():
         spec = mirror.spec_of(task)
-        if spec is not None and task.desired_state == types.TASK_STATE_RUNNING and not may_forward(spec):
+        if spec is not None and task.desired_state == types.TASK_STATE_RUNNING and not may_forward_ports(spec):
             ports = ports_of(task, mirror)
             if ports.routed or ports.published:
                 yield task.id, ports
@@ -92,7 +92,7 @@ class ClosedPorts:
         """Checks the ports once, and updates `reports`. Returns the number of tasks that were checked."""
         pids, now = self.pids(), self.clock.wall()
         expected = {task_id: ports for task_id, ports in self._expected_ports() if task_id in pids}
-        closed = await asyncio.to_thread(self._closed, expected, pids) if expected else {}
+        closed = await asyncio.to_thread(self._find_closed_tasks, expected, pids) if expected else {}
         self._since = {task_id: self._since.get(task_id, now) for task_id in closed}
         reports = [
             types.ClosedTask(task_id=task_id, listeners=closed[task_id], since=timestamp(since))
@@ -110,7 +110,7 @@ class ClosedPorts:
             self._version, self._expected = version, list(expected_ports(mirror))
         return self._expected
 
-    def _closed(
+    def _find_closed_tasks(
         self, expected: Mapping[str, ExpectedPorts], pids: Mapping[str, int]
     ) -> dict[str, list[types.Listener]]:
         return {

@@ -136,8 +136,8 @@ class DataUpgrade:
         places |= {Path(each.source): each.target for each in binds}
         known: dict[Path, str] = {}
         if self._is_undeclared:
-            known, self._earlier = await _survey(places.items())
-        new = map(self._store.path, self._store.anonymous_of(self._task.id))
+            known, self._earlier = await _scan_files(places.items())
+        new = map(self._store.path, self._store.anonymous_volumes_of(self._task.id))
         self._before = await _fingerprints(places or new, known)
         if self._namespace is not None:
             await count_traffic(self._namespace)
@@ -201,7 +201,7 @@ class DataUpgrade:
             took = clock.monotonic() - looked_at
         self._earlier, self._has_only_added = None, False
 
-    def looks_at_files(self, status: types.TaskStatus) -> bool:
+    def will_compare_files(self, status: types.TaskStatus) -> bool:
         """Whether `conclude` will compare the files, which may take long.
 
         If the task has exited, `status` must be its final status."""
@@ -219,7 +219,7 @@ class DataUpgrade:
         if self._has_concluded:
             return self._outcome
         self._has_concluded = True
-        if not self.looks_at_files(status):
+        if not self.will_compare_files(status):
             self._earlier, self._has_only_added = None, False
             return self._outcome
         before, self._before, self._has_only_added = self._before, {}, False
@@ -228,7 +228,7 @@ class DataUpgrade:
         try:
             await self._backends.runtime.delete(self._task.id)  # a step may still run
             earlier = self._earlier or {}
-            known, inventories = await _survey(earlier)
+            known, inventories = await _scan_files(earlier)
             self._note_additions(has_only_added=all(inventories[each].only_adds_to(earlier[each]) for each in earlier))
             after = await _fingerprints(before, known)
             changed = {path for path in before if after[path] != before[path]}
@@ -236,7 +236,7 @@ class DataUpgrade:
             if before and not changed:
                 self._outcome = types.DATA_OUTCOME_UNCHANGED
             elif changed and is_covered and status.state != types.TASK_STATE_COMPLETE and await self._may_restore():
-                await restore(self._store, self._snapshots, self._is_alone, self._backends.clock)
+                await restore(self._store, self._snapshots, self._is_only_volume_user, self._backends.clock)
                 self._outcome = types.DATA_OUTCOME_RESTORED
                 # Otherwise a failover would start the old version on a copy of the converted files.
                 await asyncio.gather(*map(self._store.swarm.catch_up, self._snapshots))
@@ -246,13 +246,13 @@ class DataUpgrade:
         return self._outcome
 
     async def _may_restore(self) -> bool:
-        if not self._task.upgrade.restores or self._namespace is None or not self._is_alone():
+        if not self._task.upgrade.restores or self._namespace is None or not self._is_only_volume_user():
             return False
         if guard.has_expired(self._backends.directories.run, self._task.id):
             return False  # a copy with the changed files may have become the volume
         return not await has_sent_data(self._namespace)
 
-    def _is_alone(self) -> bool:
+    def _is_only_volume_user(self) -> bool:
         own, store = self._task.id, self._store
         is_sole_user = all(
             store.sole_users.get(name) == own and {*store.users(name)} <= {own} for name in self._snapshots
@@ -260,7 +260,7 @@ class DataUpgrade:
         return is_sole_user and not self._container.was_entered
 
 
-async def _survey(places: Iterable[_Place]) -> tuple[dict[Path, str], dict[_Place, Inventory]]:
+async def _scan_files(places: Iterable[_Place]) -> tuple[dict[Path, str], dict[_Place, Inventory]]:
     """Returns the fingerprint and the file inventory of each path.
 
     Each path is listed only once, because the service is down meanwhile."""
@@ -278,7 +278,7 @@ async def _fingerprints(paths: Iterable[Path], known: Mapping[Path, str]) -> dic
     return {path: known.get(path) or await fingerprint(path) for path in paths}
 
 
-def examining(status: types.TaskStatus) -> Report:
+def report_while_checking_files(status: types.TaskStatus) -> Report:
     """The report for a task that has exited, while the node still checks whether the task changed its files."""
     message = "exited; its node checks its files"
     return Report(status.state, message, health=types.HEALTH_STATE_UNHEALTHY, cause=types.TASK_CAUSE_NOT_READY)

@@ -15,7 +15,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.containers.container import Container
 from agent.tasks.anonymous import AnonymousVolumes, TaskFacts
-from agent.tasks.data import DataUpgrade, examining
+from agent.tasks.data import DataUpgrade, report_while_checking_files
 from agent.tasks.events import Event
 from agent.tasks.host import TaskHost
 from agent.tasks.launch import TaskLaunch
@@ -96,7 +96,7 @@ class DataReports:
         is_database = spec is not None and runs_database(task, spec, ports)
         return TaskFacts(task, spec, is_database, status.state >= types.TASK_STATE_STARTING, is_checked)
 
-    def _launch(self, spec: types.ServiceSpec) -> TaskLaunch:
+    def _new_launch(self, spec: types.ServiceSpec) -> TaskLaunch:
         return TaskLaunch(self._worker.task, spec, self._host, self._post, lambda _: None)
 
     # -------------------------------------------------------------------------------------------- before the start
@@ -152,7 +152,7 @@ class DataReports:
 
     async def _resume_writes(self) -> None:
         if (spec := self._worker.spec) is not None:
-            await self._writes.resume(lambda: self._launch(spec))
+            await self._writes.resume(lambda: self._new_launch(spec))
 
     async def _record_additions(self) -> None:
         if self._upgrade is None:
@@ -167,7 +167,7 @@ class DataReports:
         worker = self._worker
         is_timed = worker.task.expected.has_deadline or self.has_upgrade
         if worker.spec is not None and is_timed and not has_no_start_timeout(worker.task):
-            await self._writes.watch_start(self._launch(worker.spec), worker.until_running)
+            await self._writes.watch_start(self._new_launch(worker.spec), worker.until_running)
 
     async def _watch_anonymous_volumes(self) -> None:
         worker = self._worker
@@ -184,7 +184,7 @@ class DataReports:
             return status.health == types.HEALTH_STATE_HEALTHY or (is_running and self._facts().has_check)
 
         if self._anonymous.awaits_readiness:
-            is_ready = await self._readiness().wait_for_first_sign(has_passed_check)
+            is_ready = await self._readiness().wait_for_port_or_check(has_passed_check)
             if is_ready is not None:
                 self._anonymous.note_readiness(is_ready=is_ready)
 
@@ -194,9 +194,11 @@ class DataReports:
         """Checks the data a last time, and sets `final.data`. Call this before `final` becomes the worker's status."""
         worker = self._worker
         if self._upgrade is not None:
-            if self._upgrade.looks_at_files(final):  # meanwhile it must not outlive its monitor period
+            if self._upgrade.will_compare_files(final):  # meanwhile it must not outlive its monitor period
                 now = self._host.backends.clock.wall()
-                await worker.note(next_status(worker.status, examining(worker.status), now, worker.container.id))
+                await worker.note(
+                    next_status(worker.status, report_while_checking_files(worker.status), now, worker.container.id)
+                )
             final.data = await self._upgrade.conclude(final)
         if worker.status.state >= types.TASK_STATE_STARTING and not is_final(worker.status.state):
             await self._resume_writes()

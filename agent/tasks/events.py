@@ -283,7 +283,7 @@ Command = (
 )
 
 
-def folded(commands: Iterable[Command]) -> Iterator[Command | tuple[Report, ...]]:
+def group_reports(commands: Iterable[Command]) -> Iterator[Command | tuple[Report, ...]]:
     """Yields the commands, with consecutive reports grouped into one tuple, because only the last status is sent."""
     reports: list[Report] = []
     for command in commands:

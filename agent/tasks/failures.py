@@ -33,7 +33,7 @@ _CAUSES = {
 }
 
 
-async def guarded(task_id: str, job: Callable[[], Awaitable[None]], fail: Callable[[SwarmError], None]) -> None:
+async def run_job(task_id: str, job: Callable[[], Awaitable[None]], fail: Callable[[SwarmError], None]) -> None:
     """Runs a job, and passes its error to `fail`. If the job crashes, only its task fails, and the traceback is logged."""
     try:
         await job()
@@ -45,23 +45,23 @@ async def guarded(task_id: str, job: Callable[[], Awaitable[None]], fail: Callab
         fail(disk_error(error, "this node", InternalError(sentence)))
 
 
-def _cause(error: SwarmError) -> types.TaskCause.ValueType:
+def _cause_of_error(error: SwarmError) -> types.TaskCause.ValueType:
     return next((cause for kind, cause in _CAUSES.items() if isinstance(error, kind)), types.TASK_CAUSE_UNSPECIFIED)
 
 
-def not_prepared(error: SwarmError) -> events.Event:
-    return events.PrepareFailed(str(error), _cause(error))
+def prepare_failed_event(error: SwarmError) -> events.Event:
+    return events.PrepareFailed(str(error), _cause_of_error(error))
 
 
-def not_started(error: SwarmError) -> events.Event:
-    return events.StartFailed(str(error), _cause(error))
+def start_failed_event(error: SwarmError) -> events.Event:
+    return events.StartFailed(str(error), _cause_of_error(error))
 
 
-def unhealthy(error: SwarmError) -> events.Event:
+def unhealthy_event(error: SwarmError) -> events.Event:
     return events.BecameUnhealthy(str(error))
 
 
-def lost(error: SwarmError) -> events.Event:
+def lost_container_event(error: SwarmError) -> events.Event:
     """The event for a crash of the job that waits for the container's exit, or that stops the container.
 
     The event says that the container has exited. If it still runs, the clean-up kills it."""

@@ -33,7 +33,7 @@ class _File(NamedTuple):
     stored: bytes
 
     def content(self) -> bytes:
-        return _unpacked(self.stored, self.reference.name) if self.reference.gzip else self.stored
+        return _decompress(self.stored, self.reference.name) if self.reference.gzip else self.stored
 
 
 def open_store(directory: Path) -> None:
@@ -57,7 +57,7 @@ async def provide(
 
     Also stores the masks that hide the secrets in `masked` from the task's output. Raises Unavailable if content did
     not arrive, InvalidArgument for a bad placeholder or variable, or ResourceExhausted."""
-    contents, variables, command = await _contents(container, values, objects)
+    contents, variables, command = await _fetch_contents(container, values, objects)
     files = [_File(reference, content) for (_, reference), content in zip(files_of(container), contents, strict=True)]
     secrets = [_File(used, (await objects.get(types.Secret, used.id, TIMEOUT)).spec.data) for used in masked]
     secrets += files[: len(container.secrets)]  # with their placeholders filled in
@@ -65,14 +65,17 @@ async def provide(
         await asyncio.to_thread(_write, directory, files, variables, command, secrets)
 
 
-async def _contents(
+async def _fetch_contents(
     container: types.ContainerSpec, values: Values, objects: NamedObjects
 ) -> tuple[list[bytes], dict[str, str], list[str]]:
     """The contents of the files, the values of the secret variables, and the words of a templated command."""
     secrets = [(await objects.get(types.Secret, used.id, TIMEOUT)).spec for used in container.secrets]
     configs = [(await objects.get(types.Config, used.id, TIMEOUT)).spec for used in container.configs]
     environment = dict(entry.partition("=")[::2] for entry in container.env)
-    raw = {"secret": _by_target(container.secrets, secrets), "config": _by_target(container.configs, configs)}
+    raw = {
+        "secret": _contents_by_target(container.secrets, secrets),
+        "config": _contents_by_target(container.configs, configs),
+    }
     budget = task_budget()
 
     def lookup(kind: str, name: str) -> bytes | None:
@@ -92,12 +95,12 @@ async def _contents(
     return contents, variables, expanded_command(container, values, lookup, budget)
 
 
-def _by_target(references: Iterable[types.FileReference], specs: Iterable[types.FileSpec]) -> dict[str, bytes]:
+def _contents_by_target(references: Iterable[types.FileReference], specs: Iterable[types.FileSpec]) -> dict[str, bytes]:
     """The contents by the names that placeholders use: the target of each file, or else its name."""
     return {used.target or used.name: spec.data for used, spec in zip(references, specs, strict=True)}
 
 
-def _unpacked(content: bytes, name: str) -> bytes:
+def _decompress(content: bytes, name: str) -> bytes:
     try:
         with gzip.GzipFile(fileobj=io.BytesIO(content)) as file:
             data = file.read(MAX_UNPACKED_BYTES + 1)

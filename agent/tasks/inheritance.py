@@ -33,10 +33,12 @@ class AnonymousChoice:
     labels: dict[str, dict[str, str]] = field(default_factory=dict)  # of the new ones
 
 
-async def take_back(task: types.Task, volumes: Iterable[settings.VolumeMount], store: VolumeStore) -> None:
+async def restore_set_aside_volumes(
+    task: types.Task, volumes: Iterable[settings.VolumeMount], store: VolumeStore
+) -> None:
     """Renames the inherited volumes that were set aside, so that `choose` finds them. Raises SwarmError."""
     inherited = inherited_by(task)
-    for volume in may_last(task.id, volumes):
+    for volume in keepable_volumes(task.id, volumes):
         target = normpath(volume.target)
         name = inherited[target].name if target in inherited else ""
         if (owner := owner_of_anonymous(name)) is None or belongs_to(task, name):
@@ -62,8 +64,8 @@ def choose(
 
     The `pre_start` steps and the restarts of a task get the same volumes. Blocks, because it reads files."""
     choice = AnonymousChoice()
-    inherited = _of_slot(task)
-    for volume in may_last(task.id, volumes):
+    inherited = _inherited_names_of_slot(task)
+    for volume in keepable_volumes(task.id, volumes):
         target = normpath(volume.target)
         content = None if volume.options.no_copy else host_files.within(rootfs, volume.target)
         has_image_files = content is not None and any(each.status.st_size for each in regular_files(content))
@@ -96,15 +98,15 @@ def inherited_by(task: types.Task) -> dict[str, types.AnonymousVolume]:
 
 def inherited_volumes(task: types.Task, store: VolumeStore) -> list[str]:
     """The names of the inherited anonymous volumes that exist on this node, without those of the task's sidecars."""
-    return [name for name in _of_slot(task).values() if exists(store.path(name))]
+    return [name for name in _inherited_names_of_slot(task).values() if exists(store.path(name))]
 
 
-def _of_slot(task: types.Task) -> dict[str, str]:
+def _inherited_names_of_slot(task: types.Task) -> dict[str, str]:
     """The names of the inherited volumes, by target. Omits those that `restore_set_aside_volumes` must rename first."""
     return {target: each.name for target, each in inherited_by(task).items() if belongs_to(task, each.name)}
 
 
-def may_last(task_id: str, volumes: Iterable[settings.VolumeMount]) -> Iterator[settings.VolumeMount]:
+def keepable_volumes(task_id: str, volumes: Iterable[settings.VolumeMount]) -> Iterator[settings.VolumeMount]:
     """Yields the container's anonymous volumes that may hold data, and so may outlive the task.
 
     Omits volumes at system paths. Also omits volumes that only `pre_start` steps mount, whose names have no number."""

@@ -70,7 +70,7 @@ class TaskLaunch(Launch):
         self._service = service
         self._task, self._host, self._post, self._find_partner = task, host, post, find_partner
         self._partner: sidecars.Partner | None = None
-        super().__init__(task.id, self._filled_in(), host.backends)
+        super().__init__(task.id, self._expanded_spec(), host.backends)
         self.slot = host.starts
         self.masked_secrets = secrets_of(*containers_of(service.task))  # a task's steps share its log and its volumes
         self.anonymous = inheritance.AnonymousChoice()
@@ -78,7 +78,7 @@ class TaskLaunch(Launch):
         if task.team_limits.copies_host_paths:
             self.paths = replace(self.paths, host_copies=self.paths.etc / "host-paths")  # it is removed with that
 
-    def _progress(self, message: str, delay: str) -> None:
+    def _report_progress(self, message: str, delay: str) -> None:
         self._post(PrepareProgress(message, delay))
 
     @asynccontextmanager
@@ -90,7 +90,7 @@ class TaskLaunch(Launch):
             return found.logins if found is not None else ()
 
         message = f"preparing image {container.image}"
-        on_stall, held = partial(self._progress, message), AsyncExitStack()
+        on_stall, held = partial(self._report_progress, message), AsyncExitStack()
 
         async def attempt() -> Image:
             await held.enter_async_context(images.holding())
@@ -102,13 +102,13 @@ class TaskLaunch(Launch):
                     on_stall,
                     own=container.image_in_swarm,
                     team=self._task.team_id,
-                    on_progress=lambda text: self._progress(f"{message}: {text}", ""),
+                    on_progress=lambda text: self._report_progress(f"{message}: {text}", ""),
                 )
             except Undelivered:
                 await held.aclose()  # images can be pruned between two attempts
                 raise
 
-        self._progress(message, "")
+        self._report_progress(message, "")
         async with held:
             try:
                 image = await until_delivered(attempt, on_stall)
@@ -123,8 +123,10 @@ class TaskLaunch(Launch):
             return None
         if name := partner_of(self.spec):
             async with self.hold_image():  # first, because the partner may exit during a long pull
-                self._partner = await sidecars.join(self.id, name, self._find_partner, self.backends, self._progress)
-            self.spec = self._filled_in()
+                self._partner = await sidecars.join(
+                    self.id, name, self._find_partner, self.backends, self._report_progress
+                )
+            self.spec = self._expanded_spec()
             if self._task.partner_id and not self.spec.container.hostname:
                 self.spec.container.hostname = sidecars.hostname_of(self._partner, self.backends.directories)
             return self._partner.namespace
@@ -203,7 +205,7 @@ class TaskLaunch(Launch):
         volumes = settings.volumes_of(self.id, self.spec.container, self.image.config)
         if volumes and keeps_anonymous_volumes(self._service):
             store = self.backends.volumes
-            await inheritance.take_back(self._task, volumes, store)
+            await inheritance.restore_set_aside_volumes(self._task, volumes, store)
             self.anonymous = await asyncio.to_thread(inheritance.choose, self._task, volumes, self.paths.rootfs, store)
             self.paths = replace(self.paths, lasting=self.anonymous.names)
 
@@ -211,7 +213,7 @@ class TaskLaunch(Launch):
         """Provides a volume with the options that the managers store for it, and activates its current generation."""
         objects, volumes = self._host.objects, self.backends.volumes
         if volume.declared:
-            spec = await self._spec_of(volume)
+            spec = await self._volume_spec_of(volume)
         spec.labels.update(self.anonymous.labels.get(volume.name, {}))
         if plugin := plugin_of(spec):
             await self._wait_for_plugin(plugin, volume.name)
@@ -228,13 +230,13 @@ class TaskLaunch(Launch):
 
     async def provide_host_path(self, subject: str, path: Path, target: str, *, create: bool = False) -> None:
         for each in self._task.expected_directories:
-            expected = Path(expanded(each, self._values()))
+            expected = Path(expanded(each, self._placeholder_values()))
             while not await host_files.examined(subject, expected.is_dir, self.backends.mount_timeout):
                 await self.wait_for_path(Loss(expected))
         await super().provide_host_path(subject, path, target, create=create)
         if self._reported_loss is not None:
             self._reported_loss = None
-            self._progress("preparing", "")
+            self._report_progress("preparing", "")
 
     def runs_database(self) -> bool:
         return runs_database(self._task, self._service, self._task.expected.ports)
@@ -253,7 +255,10 @@ class TaskLaunch(Launch):
 
     async def create_plugin_volumes(self) -> bool:
         """Creates the task's plugin volumes, but does not mount them. Returns whether the task has any."""
-        specs = [await self._spec_of(each) for each in settings.volumes_of(self.id, self.spec.container, ImageConfig())]
+        specs = [
+            await self._volume_spec_of(each)
+            for each in settings.volumes_of(self.id, self.spec.container, ImageConfig())
+        ]
         for spec in filter(plugin_of, specs):
             await self._wait_for_plugin(plugin_of(spec), spec.name)
             await self.backends.volumes.create(spec)
@@ -271,7 +276,7 @@ class TaskLaunch(Launch):
             elif declared is not None and declared.id == volume.declared:
                 yield declared.spec
 
-    async def _spec_of(self, volume: settings.VolumeMount) -> types.VolumeSpec:
+    async def _volume_spec_of(self, volume: settings.VolumeMount) -> types.VolumeSpec:
         spec = deepcopy(volume.options.spec)
         if volume.declared:
             spec.CopyFrom((await self._host.objects.get(types.Volume, volume.declared, OBJECT_TIMEOUT)).spec)
@@ -292,19 +297,19 @@ class TaskLaunch(Launch):
                 if self.backends.clock.monotonic() > deadline:
                     raise
                 if reported != str(error):
-                    self._progress(message, reported := str(error))
+                    self._report_progress(message, reported := str(error))
             await self.backends.sleep(PLUGIN_POLL)
-        self._progress(message, "")
+        self._report_progress(message, "")
 
     async def write_secrets(self) -> None:
         await files.provide(
-            self.paths.files, self.spec.container, self._values(), self._host.objects, self.masked_secrets
+            self.paths.files, self.spec.container, self._placeholder_values(), self._host.objects, self.masked_secrets
         )
 
-    def _values(self) -> Values:
+    def _placeholder_values(self) -> Values:
         return values_of(self._task, self._service, self._host.node(), self._partner.task if self._partner else None)
 
-    def _filled_in(self) -> types.TaskSpec:
+    def _expanded_spec(self) -> types.TaskSpec:
         """The task spec with its placeholders expanded, and with names for the volumes that its pod shares.
 
         A task on the host's network also gets the host's name, unless its spec sets a hostname."""
@@ -313,7 +318,7 @@ class TaskLaunch(Launch):
         if self._task.team_limits.pids and not spec.limits.pids:
             spec.limits.pids = self._task.team_limits.pids
         if has_placeholders(container):
-            container.CopyFrom(expand_container(container, self._values()))
+            container.CopyFrom(expand_container(container, self._placeholder_values()))
         if settings.uses_host_network(spec) and not container.hostname:
             container.hostname = self._host.node().hostname
         container.hostname = container.hostname or self._task.hostname

@@ -155,11 +155,11 @@ class TaskMachine:
                 return self._start()
             return self._on_prepared(Prepared("", event.has_health, has_readiness=event.has_readiness))
         if event.state >= types.TASK_STATE_STARTING:
-            return self._stopped_with_host(
+            return self._report_stopped_with_host(
                 "the container was lost while the node daemon was not running; did the host restart?"
             )
         if is_stop(event.desired):
-            return self._abandon()
+            return self._cancel_before_start()
         self.phase = Phase.PREPARING
         return [Report(max(event.state, types.TASK_STATE_PREPARING), "preparing"), Prepare()]
 
@@ -182,7 +182,7 @@ class TaskMachine:
 
     def _on_progress(self, event: PrepareProgress) -> list[Command]:
         state = max(self.state, event.state)
-        return [Report(state, event.message, _short(event.delay), urgent=event.urgent, cause=event.cause)]
+        return [Report(state, event.message, _truncate(event.delay), urgent=event.urgent, cause=event.cause)]
 
     def _on_prepared(self, event: Prepared) -> list[Command]:
         self._has_health, self._has_readiness = event.has_health, event.has_readiness
@@ -200,7 +200,7 @@ class TaskMachine:
 
     def _on_rejected(self, event: PrepareFailed | StartFailed) -> list[Command]:
         return self._clean_up_first(
-            Report(types.TASK_STATE_REJECTED, "rejected", _short(event.error), urgent=True, cause=event.cause)
+            Report(types.TASK_STATE_REJECTED, "rejected", _truncate(event.error), urgent=True, cause=event.cause)
         )
 
     def _start(self) -> list[Command]:
@@ -252,10 +252,10 @@ class TaskMachine:
         return [Report(self.state, message, event.error, health, urgent=is_running, cause=types.TASK_CAUSE_NOT_READY)]
 
     def _on_never_ready(self, event: NeverReady) -> list[Command]:
-        return self._fail(_short(event.error))
+        return self._fail(_truncate(event.error))
 
     def _on_unhealthy(self, event: BecameUnhealthy) -> list[Command]:
-        return self._fail(_short(f"unhealthy: {event.output}" if event.output else "unhealthy"))
+        return self._fail(_truncate(f"unhealthy: {event.output}" if event.output else "unhealthy"))
 
     def _fail(self, error: str) -> list[Command]:
         self._outcome = _Outcome(
@@ -270,7 +270,7 @@ class TaskMachine:
 
     def _on_exited(self, event: Exited) -> list[Command]:
         if event.before_boot:  # whatever the exit code: a host that shuts down sends SIGTERM to all processes
-            return self._stopped_with_host("the host restarted", event.exit_code)
+            return self._report_stopped_with_host("the host restarted", event.exit_code)
         if event.exit_code == 0:
             return self._restart_or_report(
                 event, Report(types.TASK_STATE_COMPLETE, "finished", exit_code=0, urgent=True)
@@ -287,16 +287,16 @@ class TaskMachine:
             Report(
                 types.TASK_STATE_FAILED,
                 "failed",
-                _short(reason),
+                _truncate(reason),
                 exit_code=event.exit_code,
-                last_output=_short(event.last_output),
+                last_output=_truncate(event.last_output),
                 urgent=True,
                 out_of_memory=event.out_of_memory,
                 cause=types.TASK_CAUSE_HOST_RESTARTED if event.by_host else types.TASK_CAUSE_UNSPECIFIED,
             ),
         )
 
-    def _stopped_with_host(self, error: str, exit_code: int | None = None) -> list[Command]:
+    def _report_stopped_with_host(self, error: str, exit_code: int | None = None) -> list[Command]:
         """Cleans up, and reports SHUTDOWN for a task that stopped with its host.
 
         The task did not fail or finish. So its restart policy does not apply, as for a task on a lost node."""
@@ -352,7 +352,7 @@ class TaskMachine:
     def _on_desired_before_start(self, event: DesiredChanged) -> list[Command]:
         self.desired = event.desired
         if is_stop(event.desired):
-            return self._abandon()
+            return self._cancel_before_start()
         if self.phase is Phase.READY and event.desired == types.TASK_STATE_RUNNING:
             return self._start()
         return []
@@ -374,7 +374,7 @@ class TaskMachine:
         self.phase = Phase.STOPPING
         return [Stop()]
 
-    def _abandon(self) -> list[Command]:
+    def _cancel_before_start(self) -> list[Command]:
         return self._clean_up_first(Report(types.TASK_STATE_SHUTDOWN, "stopped before it started", urgent=True))
 
     def _on_exited_while_stopping(self, event: Exited) -> list[Command]:
@@ -382,7 +382,7 @@ class TaskMachine:
             self._stop_now()
         assert self._outcome is not None
         report = self._outcome.report
-        last_output = _short(event.last_output) if report.error else ""
+        last_output = _truncate(event.last_output) if report.error else ""
         final = replace(report, exit_code=event.exit_code, last_output=last_output)
         return (
             self._clean_up_first(final)
@@ -398,7 +398,7 @@ class TaskMachine:
                 self.phase = Phase.FORGOTTEN
                 return [Forget()]
             case Phase.PREPARING | Phase.READY:
-                return self._abandon()
+                return self._cancel_before_start()
             case Phase.PROBING | Phase.RUNNING | Phase.DRAINING:
                 return self._stop_now()
             case Phase.RESTARTING:
@@ -417,7 +417,7 @@ class TaskMachine:
         return commands
 
 
-def _short(text: str) -> str:
+def _truncate(text: str) -> str:
     return text if len(text) <= MAX_ERROR_LENGTH else text[: MAX_ERROR_LENGTH - 1] + "…"
 
 

@@ -28,7 +28,7 @@ def needs_healthy_partner(sidecar: types.ServiceSpec) -> bool:
 
 def sidecar_problem(task: types.Task, sidecars: Iterable[Reported]) -> str:
     """Why the sidecars of a task are not all ready. Empty if they are."""
-    newest = {each.revision_id: (each, status) for each, status in sorted(sidecars, key=_age)}
+    newest = {each.revision_id: (each, status) for each, status in sorted(sidecars, key=_created_index)}
     for revision_id in task.sidecars:
         if revision_id not in newest:
             return "a sidecar has not reached this node yet"
@@ -38,11 +38,11 @@ def sidecar_problem(task: types.Task, sidecars: Iterable[Reported]) -> str:
     return ""
 
 
-def lasting_pods(tasks: Iterable[Reported]) -> set[str]:
+def pods_to_keep(tasks: Iterable[Reported]) -> set[str]:
     """The ids of the pods whose shared volumes must stay.
 
     These pods still run, or their last task exited without a request to stop, so that it may be restarted."""
-    tasks = sorted(tasks, key=_age)
+    tasks = sorted(tasks, key=_created_index)
     newest = {(task.service_id, task.slot): (task, status) for task, status in tasks if not task.run}
     restartable = {pod_id(task) for task, status in newest.values() if not _was_stopped(status)}
     return restartable | {pod_id(task) for task, status in tasks if not is_final(status.state)}
@@ -52,7 +52,7 @@ def _was_stopped(status: types.TaskStatus) -> bool:
     return status.state == types.TASK_STATE_SHUTDOWN and cause_of(status) != types.TASK_CAUSE_HOST_RESTARTED
 
 
-def _age(reported: Reported) -> int:
+def _created_index(reported: Reported) -> int:
     return reported[0].meta.created_index
 
 

@@ -17,7 +17,7 @@ from swarm.specs.containers.health import start_timeout
 from swarm.specs.scheduling.modes import is_job
 from swarm.v1 import types_pb2 as types
 
-from agent.tasks.closed_ports import MAX_LISTENERS, ExpectedPorts, may_forward
+from agent.tasks.closed_ports import MAX_LISTENERS, ExpectedPorts, may_forward_ports
 
 SETTLED_AFTER = 10.0  # seconds without a change, after which a program has probably opened all its ports
 
@@ -27,8 +27,8 @@ def open_ports(listeners: Iterable[types.Listener]) -> list[int]:
     return sorted({each.port for each in listeners if not is_loopback(each)})[:MAX_LISTENERS]
 
 
-def _is_watched(task: types.Task, spec: types.ServiceSpec) -> bool:
-    return not (is_job(spec) or may_forward(spec)) and bool(start_timeout(spec) and task.attachments)
+def _should_check_ports(task: types.Task, spec: types.ServiceSpec) -> bool:
+    return not (is_job(spec) or may_forward_ports(spec)) and bool(start_timeout(spec) and task.attachments)
 
 
 @dataclass(frozen=True)
@@ -43,7 +43,7 @@ class AwaitedPorts:
 
     @classmethod
     def of(cls, task: types.Task, spec: types.ServiceSpec, expected: ExpectedPorts) -> AwaitedPorts:
-        if not _is_watched(task, spec):
+        if not _should_check_ports(task, spec):
             return cls()
         has_deadline = task.expected.has_deadline
         if expected.routed and task.expected.awaits_routes:
@@ -51,26 +51,30 @@ class AwaitedPorts:
         return cls(frozenset(task.expected.ports), False, has_deadline)
 
     @classmethod
-    def at_first(cls, task: types.Task, spec: types.ServiceSpec, expected: ExpectedPorts) -> AwaitedPorts:
+    def for_first_deployment(cls, task: types.Task, spec: types.ServiceSpec, expected: ExpectedPorts) -> AwaitedPorts:
         """The routed and published ports for which a service's first deployment waits. None in later deployments."""
         return (
-            cls(expected.routed | expected.published) if task.expected.is_first and _is_watched(task, spec) else cls()
+            cls(expected.routed | expected.published)
+            if task.expected.is_first and _should_check_ports(task, spec)
+            else cls()
         )
 
     def __bool__(self) -> bool:
         return bool(self.ports)
 
-    def _closed(self, ports: Iterable[int], listeners: Sequence[types.Listener]) -> list[int]:
+    def _closed_ports(self, ports: Iterable[int], listeners: Sequence[types.Listener]) -> list[int]:
         return sorted(port for port in ports if not accepts(listeners, port, self.address))
 
     def problem(self, listeners: Sequence[types.Listener]) -> str:
         """Names an awaited port that is closed. Empty if all are open."""
-        closed = self._closed(self.ports, listeners)
-        if not closed or (self.earlier and not self._closed(self.earlier, listeners)):
+        closed = self._closed_ports(self.ports, listeners)
+        if not closed or (self.earlier and not self._closed_ports(self.earlier, listeners)):
             return ""
         return f"port {closed[0]} is closed" + (f" (it listens {where_listening(listeners)})" if listeners else "")
 
-    def is_excused(self, listeners: Sequence[types.Listener], unchanged_for: float, *, is_late: bool) -> bool:
+    def may_run_despite_closed_port(
+        self, listeners: Sequence[types.Listener], unchanged_for: float, *, is_late: bool
+    ) -> bool:
         """Whether the task may be reported as running although an awaited port is closed.
 
         `unchanged_for` is the seconds since its listeners last changed. `is_late` says that its start timeout is
@@ -78,6 +82,6 @@ class AwaitedPorts:
         has_settled = bool(listeners) and unchanged_for >= SETTLED_AFTER
         if self.is_routed:  # proxies send nothing to a closed port, and `status` reports it
             return not self.has_deadline and (has_settled or is_late)
-        is_hidden = not {each.port for each in listeners}.isdisjoint(self._closed(self.ports, listeners))
+        is_hidden = not {each.port for each in listeners}.isdisjoint(self._closed_ports(self.ports, listeners))
         others = 0 if is_hidden else len(open_ports(listeners))
         return (others > 0 or not self.has_deadline) if is_late else (has_settled and others >= len(self.ports))

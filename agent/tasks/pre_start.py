@@ -39,7 +39,7 @@ class StepLaunch(TaskLaunch):
         async with super().hold_image() as image:
             yield replace(image, config=replace(image.config, volumes=()))
 
-    def finds_its_volumes(self) -> bool:
+    def has_existing_shared_volumes(self) -> bool:
         """Whether the step mounts volumes that its pod shares, and all of them exist already."""
         shared = [mount.source for mount in self.spec.container.mounts if mount.volume.shared_as]
         return bool(shared) and all(exists(self.backends.volumes.path(name)) for name in shared)

@@ -20,7 +20,7 @@ from agent.tasks.host import TaskHost
 
 log = logging.getLogger(__name__)
 
-LAST_CHANCE = 2.0  # seconds between the stop signal and SIGKILL if the hook has used up the grace period
+MIN_GRACE_AFTER_HOOK = 2.0  # seconds between the stop signal and SIGKILL if the hook has used up the grace period
 DRAIN_POLLS = Backoff(first=0.05, maximum=0.5)
 LONG_DRAIN = 2.0  # seconds; a shorter wait is not reported, because each status is a Raft entry
 
@@ -43,7 +43,7 @@ async def run_pre_stop(hook: types.PreStop, container: Container, backends: Back
         log.warning("%s: its pre-stop hook did not finish within %g s", container, grace_period)
     except (SwarmError, OSError) as error:
         log.warning("%s: its pre-stop hook failed: %s", container, error)
-    return max(LAST_CHANCE, grace_period - (backends.clock.monotonic() - began))
+    return max(MIN_GRACE_AFTER_HOOK, grace_period - (backends.clock.monotonic() - began))
 
 
 async def drain_connections(

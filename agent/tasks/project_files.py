@@ -47,7 +47,7 @@ def written_file(rootfs: Path, path: str, since: float) -> str:
     try:
         for name, file in islice(_data_files(top, Path(path)), MAX_EXAMINED):
             if stat.S_ISREG(file.st_mode) and file.st_size and file.st_mtime >= since:
-                return _text(name)
+                return _decode_path(name)
         return ""
     finally:
         os.close(top)
@@ -56,12 +56,12 @@ def written_file(rootfs: Path, path: str, since: float) -> str:
 def _data_files(top: int, path: Path) -> Iterator[tuple[Path, os.stat_result]]:
     """Yields the files that may hold data. It follows no link, because the container can change them meanwhile."""
     for relative, below, names, directory in os.fwalk(dir_fd=top):
-        below[:] = sorted(name for name in below if holds_data(image_volume(_text(path / relative / name))))
+        below[:] = sorted(name for name in below if holds_data(image_volume(_decode_path(path / relative / name))))
         for name in sorted(names):
-            if is_data_file(_text(inside := path / relative / name)):
+            if is_data_file(_decode_path(inside := path / relative / name)):
                 with suppress(FileNotFoundError):
                     yield inside, os.stat(name, dir_fd=directory, follow_symlinks=False)
 
 
-def _text(path: Path) -> str:
+def _decode_path(path: Path) -> str:
     return os.fsencode(path).decode(errors="replace")

@@ -27,11 +27,11 @@ from agent.tasks.ports import AwaitedPorts, open_ports
 MIN_POLL, MAX_POLL = 0.05, 1.0  # seconds between two looks at the ports of a task that is awaited
 ROUTE_POLL = 2.0  # seconds between two route checks
 MAX_SIGN_POLL = 0.25  # seconds; writes this soon after a port opens may be attributed to the task's start
-FIRST_SURVEY = 0.25  # seconds
+FIRST_PORT_SCAN_DELAY = 0.25  # seconds
 MAX_TIMEOUTS = 10  # after so many start timeouts, a task is late although it still writes
 
 
-def is_late(timeout: float, age: float, since_write: float) -> bool:
+def is_start_timeout_over(timeout: float, age: float, since_write: float) -> bool:
     """Whether the start timeout is over. Each write of data restarts the timeout, up to MAX_TIMEOUTS timeouts in all.
 
     `age` is the seconds since the wait began, and `since_write` the seconds since the last write."""
@@ -65,21 +65,21 @@ class Readiness:
         if not is_passed or not await self._wait_for_routes(began):
             return
         if monitor is None:
-            await self._announce(events.BecameReady(remark=remark), began)
+            await self._announce_ready(events.BecameReady(remark=remark), began)
         elif await self._wait_for_check(monitor, began):
-            await self._announce(events.BecameReady(is_checked=True), began)
-            await self._follow(monitor)
+            await self._announce_ready(events.BecameReady(is_checked=True), began)
+            await self._watch_check_changes(monitor)
 
     async def resume(self, monitor: HealthMonitor | None, *, was_opening: bool) -> None:
         """Continues to watch a task that became ready under an earlier agent process.
 
         `was_opening` says that the service's first deployment was still waiting for the task's ports."""
         if monitor is not None:
-            await self._follow(monitor)
+            await self._watch_check_changes(monitor)
         elif was_opening:
-            await self._announce(events.BecameReady(), self.backends.clock.monotonic())
+            await self._announce_ready(events.BecameReady(), self.backends.clock.monotonic())
 
-    async def _announce(self, ready: events.BecameReady, began: float) -> None:
+    async def _announce_ready(self, ready: events.BecameReady, began: float) -> None:
         """Reports the task as ready, so that it gets requests.
 
         In a first deployment, the report also says that ports are still opening, until they are open or the start
@@ -90,9 +90,11 @@ class Readiness:
             if not problem or age >= self.timeout:
                 ready = replace(ready, remark=problem, is_route_closed=bool(of_route))
                 break
-            self._say(replace(ready, remark=self._waiting(problem) if age >= MAX_POLL else "", is_opening=True))
+            self._post_if_changed(
+                replace(ready, remark=self._waiting_message(problem) if age >= MAX_POLL else "", is_opening=True)
+            )
             await self._pause(age)
-        self._say(ready)
+        self._post_if_changed(ready)
 
     async def _wait_for_ports(self, began: float) -> tuple[str, bool]:
         """Waits until the task has opened its ports, may run without them, or has failed its start timeout.
@@ -105,22 +107,24 @@ class Readiness:
                 known, changed_at = listeners, now
             problem, is_over = awaited.problem(listeners), self._is_late(began)
             if problem and self.may_convert and not listeners:
-                self._say(events.NotReady(f"{problem}; it may be converting its data, so it has no start timeout"))
+                self._post_if_changed(
+                    events.NotReady(f"{problem}; it may be converting its data, so it has no start timeout")
+                )
                 await self._pause(now - changed_at)
                 began = now
                 continue
-            if not problem or awaited.is_excused(listeners, now - changed_at, is_late=is_over):
+            if not problem or awaited.may_run_despite_closed_port(listeners, now - changed_at, is_late=is_over):
                 return problem if awaited.is_routed else "", True
-            if is_over and self._gives_up(problem):
+            if is_over and self._report_timeout(problem):
                 break
             if not is_over and now - began >= MAX_POLL:  # a quick start needs no explanation
-                self._say(events.NotReady(self._waiting(problem)))
+                self._post_if_changed(events.NotReady(self._waiting_message(problem)))
             await self._pause(now - began)
         return "", not awaited
 
     def _is_late(self, began: float) -> bool:
         now = self.backends.clock.monotonic()
-        return is_late(self.timeout, now - began, now - self.last_write())
+        return is_start_timeout_over(self.timeout, now - began, now - self.last_write())
 
     async def _pause(self, age: float) -> None:
         await self.backends.sleep(min(MAX_POLL, max(MIN_POLL, age / 10)))
@@ -131,8 +135,8 @@ class Readiness:
         Only a task with a deadline has route checks."""
         while problem := await self.route_problem():
             if not self._is_late(began):
-                self._say(events.NotReady(self._waiting(problem)))
-            elif self._gives_up(problem):
+                self._post_if_changed(events.NotReady(self._waiting_message(problem)))
+            elif self._report_timeout(problem):
                 return False
             await self.backends.sleep(ROUTE_POLL)
         return True
@@ -140,41 +144,43 @@ class Readiness:
     async def _wait_for_check(self, monitor: HealthMonitor, began: float) -> bool:
         while not (result := await monitor.next_probe()).healthy:
             if not (self.timeout and self._is_late(began)):
-                self._say(events.NotReady(result.summary))
-            elif self._gives_up(result.summary, may_stop=self.has_deadline):
+                self._post_if_changed(events.NotReady(result.summary))
+            elif self._report_timeout(result.summary, may_stop=self.has_deadline):
                 return False
         return True
 
-    def _gives_up(self, problem: str, *, may_stop: bool = True) -> bool:
+    def _report_timeout(self, problem: str, *, may_stop: bool = True) -> bool:
         """Reports that the start timeout is over. Returns True if the task fails, and False if the wait continues."""
         if may_stop and not self.may_convert:
-            self._say(events.NeverReady(self._overdue(problem)))
+            self._post_if_changed(events.NeverReady(self._timeout_message(problem)))
             return True
         if not (isinstance(self._posted, events.NotReady) and self._posted.error):
-            self._say(events.NotReady(problem, self._overdue(problem)))
+            self._post_if_changed(events.NotReady(problem, self._timeout_message(problem)))
         return False
 
-    async def _follow(self, monitor: HealthMonitor) -> None:
+    async def _watch_check_changes(self, monitor: HealthMonitor) -> None:
         """Runs the readiness check repeatedly, and reports each change between ready and not ready.
 
         Other results are not reported: a check's output may differ each time, and each status is a Raft entry."""
         while True:
             before, result = monitor.state, await monitor.next_probe()
             if monitor.state != before:
-                self._say(events.BecameReady(is_checked=True) if result.healthy else events.NotReady(result.summary))
+                self._post_if_changed(
+                    events.BecameReady(is_checked=True) if result.healthy else events.NotReady(result.summary)
+                )
 
-    def _waiting(self, problem: str) -> str:
-        return f"{problem}; waiting up to {self.timeout:g} s{self._after_write}"
+    def _waiting_message(self, problem: str) -> str:
+        return f"{problem}; waiting up to {self.timeout:g} s{self._write_timeout_suffix}"
 
-    def _overdue(self, problem: str) -> str:
-        return f"not ready after {self.timeout:g} s{self._after_write} (--start-timeout, x-start-timeout): {problem}"
+    def _timeout_message(self, problem: str) -> str:
+        return f"not ready after {self.timeout:g} s{self._write_timeout_suffix} (--start-timeout, x-start-timeout): {problem}"
 
     @property
-    def _after_write(self) -> str:
+    def _write_timeout_suffix(self) -> str:
         limit = f" without a write of data, or {MAX_TIMEOUTS * self.timeout:g} s in all"
         return limit if self.last_write() > -inf else ""
 
-    def _say(self, event: events.Event) -> None:
+    def _post_if_changed(self, event: events.Event) -> None:
         if event != self._posted:
             self._posted = event
             self.post(event)
@@ -182,7 +188,7 @@ class Readiness:
     async def has_open_port(self) -> bool:
         return bool(open_ports(await self.listeners() or ()))
 
-    async def wait_for_first_sign(self, has_passed_check: Callable[[], bool]) -> bool | None:
+    async def wait_for_port_or_check(self, has_passed_check: Callable[[], bool]) -> bool | None:
         """Waits until the task opens any port or passes a check, and returns True.
 
         Returns False after the start timeout, and None if the container exits."""
@@ -207,6 +213,6 @@ class Readiness:
                 yield (known := ports)
             if age >= self.timeout:
                 return
-            delay = min(self.timeout - age, max(MAX_POLL, 7 * age) if known else max(FIRST_SURVEY, age / 3))
+            delay = min(self.timeout - age, max(MAX_POLL, 7 * age) if known else max(FIRST_PORT_SCAN_DELAY, age / 3))
             await asyncio.sleep(delay)
             age += delay

@@ -76,7 +76,7 @@ def next_status(before: types.TaskStatus, report: Report, now: float, container_
     return status
 
 
-def differs(old: types.TaskStatus, new: types.TaskStatus) -> bool:
+def must_save_change(old: types.TaskStatus, new: types.TaskStatus) -> bool:
     """Whether the new status must be saved for a restarted agent: its state, health or pid has changed."""
     return (old.state, old.health, old.container.pid) != (new.state, new.health, new.container.pid)
 

@@ -64,7 +64,7 @@ def old_address(task: types.Task, revision_id: str, mirror: Mirror) -> str:
     return min(serving, key=lambda each: (each.slot != task.slot, each.task_id)).address if serving else ""
 
 
-def _works(status: int) -> bool:
+def _is_working_status(status: int) -> bool:
     """Whether the HTTP status is below 500. A missing response (0) is a failure, because a proxy then sends a 5xx."""
     return 0 < status < 500
 
@@ -77,7 +77,7 @@ class RouteChecks:
     old_address: Callable[[str], str]
     _old_statuses: dict[int, int] = field(default_factory=dict)  # by the position of the check
 
-    async def ask_old(self, checks: Sequence[types.RouteCheck]) -> None:
+    async def query_old_tasks(self, checks: Sequence[types.RouteCheck]) -> None:
         async def one(position: int, check: types.RouteCheck) -> None:
             if address := self.old_address(check.old_revision_id):
                 self._old_statuses[position] = await self.ask(address, check.old_port, check, OLD_TIMEOUT)
@@ -86,10 +86,12 @@ class RouteChecks:
 
     async def problem(self, checks: Sequence[types.RouteCheck], address: str) -> str:
         """Names a route that fails on the task at `address`, but worked on the old task. Empty if the task passes."""
-        await self.ask_old(checks)
+        await self.query_old_tasks(checks)
         for position, check in enumerate(checks):
             old = self._old_statuses.get(position, 0)
-            if _works(old) and not _works(new := await self.ask(address, check.port, check, NEW_TIMEOUT)):
+            if _is_working_status(old) and not _is_working_status(
+                new := await self.ask(address, check.port, check, NEW_TIMEOUT)
+            ):
                 route = check.host + (check.path or "/")
                 answer = f"answers {route} with status {new}" if new else f"does not answer {route}"
                 return f"it {answer}; the old task answered with {old} (--no-route-check, x-route-check)"

@@ -63,43 +63,45 @@ async def join(
     )
 
 
-def least_used(partners: Sequence[Partner], siblings: Sequence[str], directories: Directories) -> Partner | None:
+def least_used_partner(
+    partners: Sequence[Partner], siblings: Sequence[str], directories: Directories
+) -> Partner | None:
     """Chooses the partner for a sidecar outside a pod: the container that the fewest of the tasks `siblings` use.
 
     That partner may not run yet. The sidecar must wait for it, or two sidecars would share one replica after an
     update."""
-    taken = [recorded(task_id, directories) for task_id in siblings]
+    taken = [recorded_partner(task_id, directories) for task_id in siblings]
     return min(partners, key=lambda partner: (taken.count(partner), not partner.pid), default=None)
 
 
 def network_of(partner: Partner, directories: Directories) -> ContainerNetwork:
     """The partner's network namespace, `resolv.conf` and `hosts`. Raises NotFound if the partner has just exited."""
-    servers, hosts = (_read(partner, name, directories) for name in ("resolv.conf", "hosts"))
+    servers, hosts = (_read_etc_file(partner, name, directories) for name in ("resolv.conf", "hosts"))
     return ContainerNetwork(partner.namespace, servers, hosts, ())
 
 
 def hostname_of(partner: Partner, directories: Directories) -> str:
     """The partner's hostname. Raises NotFound if the partner has just exited."""
-    return _read(partner, "hostname", directories).strip()
+    return _read_etc_file(partner, "hostname", directories).strip()
 
 
-def _read(partner: Partner, name: str, directories: Directories) -> str:
+def _read_etc_file(partner: Partner, name: str, directories: Directories) -> str:
     try:
         return (directories.etc(partner.id, directories.owner_of(partner.id)) / name).read_text(errors="replace")
     except FileNotFoundError:
         raise NotFound(f"container {partner.id} has no network of its own to share, or has just exited") from None
 
 
-async def partner_exited(task_id: str, directories: Directories) -> None:
+async def wait_for_partner_exit(task_id: str, directories: Directories) -> None:
     """Waits until the sidecar's partner has exited."""
-    partner = recorded(task_id, directories)
+    partner = recorded_partner(task_id, directories)
     process = processes.find(partner.pid, lambda pid: processes.in_group(pid, f"/{partner.id}")) if partner else None
     if process is not None:
         with process:
             await process.exited()
 
 
-def recorded(task_id: str, directories: Directories) -> Partner | None:
+def recorded_partner(task_id: str, directories: Directories) -> Partner | None:
     try:
         partner_id, pid = (directories.container(task_id, ContainerOwner.TASK) / _FILE).read_text().split()
         return Partner(partner_id, int(pid))

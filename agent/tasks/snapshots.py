@@ -52,11 +52,13 @@ class ReleaseSnapshots:
                 async with asyncio.timeout(None if task.upgrade.is_undeclared else TIMEOUT) as deadline:
                     for name in self._snapshots.values():
                         await locks.enter_async_context(self._store.activation_lock(name))
-                    await self._take_missing(task, lambda: _off_the_clock(deadline, wait_for_turn))
+                    await self._take_missing(task, lambda: _wait_with_deadline_paused(deadline, wait_for_turn))
             except TimeoutError:
-                self._give_up(dict.fromkeys(self._missing(), f"the copy took more than {TIMEOUT:g} s"))
+                self._skip_snapshots(
+                    dict.fromkeys(self._volumes_without_snapshot(), f"the copy took more than {TIMEOUT:g} s")
+                )
             except (OSError, SwarmError) as error:
-                self._give_up(dict.fromkeys(self._missing(), str(error)))
+                self._skip_snapshots(dict.fromkeys(self._volumes_without_snapshot(), str(error)))
 
     def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
         if not self._snapshots:
@@ -78,20 +80,27 @@ class ReleaseSnapshots:
             if not is_cache(types.VolumeSpec(labels=store.labels(name)))
         ]
 
-    def _missing(self) -> list[str]:
+    def _volumes_without_snapshot(self) -> list[str]:
         found = (name for name, kept in self._snapshots.items() if not exists(self._store.path(kept)))
         return [name for name in found if name not in self._problems]
 
     async def _take_missing(self, task: types.Task, wait_for_turn: Turn) -> None:
-        from agent.volumes.upgrades import take_for_application, too_costly  # most hosts never need it
+        from agent.volumes.upgrades import (  # most hosts never need it
+            reasons_to_skip_snapshots,
+            take_application_snapshots,
+        )
 
         store, freezer = self._store, self._backends.freezer
-        for name in self._missing():  # the new version may have written there by now
+        for name in self._volumes_without_snapshot():  # the new version may have written there by now
             kept, why = store.skipped_snapshots.get(name, ("", ""))
             if kept == self._snapshots[name] and not task.upgrade.is_undeclared:
                 self._problems[name] = why
-        self._give_up(await too_costly(store, self._missing(), is_bounded=not task.upgrade.is_undeclared))
-        names = self._missing()
+        self._skip_snapshots(
+            await reasons_to_skip_snapshots(
+                store, self._volumes_without_snapshot(), is_bounded=not task.upgrade.is_undeclared
+            )
+        )
+        names = self._volumes_without_snapshot()
 
         def others() -> set[str]:
             return {user for name in names for user in store.users(name)} - {task.id}
@@ -103,18 +112,18 @@ class ReleaseSnapshots:
                 yield
 
         if names:
-            await take_for_application(
+            await take_application_snapshots(
                 store, {name: self._snapshots[name] for name in names}, quiesce, self._backends.clock
             )
 
-    def _give_up(self, problems: Mapping[str, str]) -> None:
+    def _skip_snapshots(self, problems: Mapping[str, str]) -> None:
         for name, why in problems.items():
             log.warning("no snapshot of the volume %s was taken: %s", name, why)
             self._problems[name] = why
             self._store.skipped_snapshots[name] = self._snapshots[name], why
 
 
-async def _off_the_clock(deadline: asyncio.Timeout, wait: Turn) -> None:
+async def _wait_with_deadline_paused(deadline: asyncio.Timeout, wait: Turn) -> None:
     """Suspends the deadline during the wait, and then restarts it."""
     is_set = deadline.when() is not None
     deadline.reschedule(None)

@@ -28,10 +28,10 @@ from agent.tasks.closed_ports import ExpectedPorts, ports_of
 from agent.tasks.host import TaskHost
 from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import is_stop
-from agent.tasks.pods import lasting_pods, needs_healthy_partner
+from agent.tasks.pods import needs_healthy_partner, pods_to_keep
 from agent.tasks.records import TaskRecord
 from agent.tasks.route_checks import old_address
-from agent.tasks.sidecars import Partner, least_used
+from agent.tasks.sidecars import Partner, least_used_partner
 from agent.tasks.worker import TaskWorker
 
 log = logging.getLogger(__name__)
@@ -81,11 +81,11 @@ class TaskSupervisor:
             self._hold_unstarted(mirror, first or {})
         for task_id, record in (first or {}).items():
             if task_id not in self._unconfirmed:
-                self._add(task_id, record, mirror)
+                self._start_worker(task_id, record, mirror)
         for task_id, task in mirror.tasks.items():
             worker = self.workers.get(task_id)
             if worker is None and self._takes_tasks and task_id not in self._unconfirmed:
-                self._add(task_id, None, mirror)
+                self._start_worker(task_id, None, mirror)
             elif worker is not None and worker.task != task:
                 worker.assign(task, mirror)
         for task_id, worker in self.workers.items():
@@ -93,7 +93,7 @@ class TaskSupervisor:
                 worker.unassign()
         if first is not None or mirror.epoch != self._epoch:
             self._epoch = mirror.epoch
-            self._resend(mirror)
+            self._resend_statuses(mirror)
         if first is not None:
             self._sweep = asyncio.create_task(
                 self._backends.loops.supervise("leftovers of tasks", self._sweep_until_clean)
@@ -128,9 +128,9 @@ class TaskSupervisor:
         held, self._unconfirmed = self._unconfirmed, {}
         for task_id, record in held.items():
             is_outdated = task_id in mirror.tasks and mirror.tasks[task_id].status.state > record.status.state
-            self._add(task_id, None if is_outdated else record, mirror)
+            self._start_worker(task_id, None if is_outdated else record, mirror)
 
-    def _add(self, task_id: str, record: TaskRecord | None, mirror: Mirror) -> None:
+    def _start_worker(self, task_id: str, record: TaskRecord | None, mirror: Mirror) -> None:
         self._new_worker(task_id, record, mirror, self._found.pop(task_id, None))
         self._running[task_id] = asyncio.create_task(self._run(task_id))
 
@@ -173,9 +173,9 @@ class TaskSupervisor:
         self._engine.forget(failed.container)
         mirror = self._mirror if failed.is_assigned else Mirror()
         self._new_worker(failed.task_id, failed.record, mirror, found.get(failed.task_id))
-        self._resend(mirror)
+        self._resend_statuses(mirror)
 
-    def _resend(self, mirror: Mirror) -> None:
+    def _resend_statuses(self, mirror: Mirror) -> None:
         """Sends statuses again that an earlier agent process did not send, or that a snapshot restore has undone."""
         for task_id, worker in self.workers.items():
             task = mirror.tasks.get(task_id)
@@ -215,7 +215,7 @@ class TaskSupervisor:
     async def _remove_leftovers(self) -> bool:
         """Removes everything that belongs to no unfinished task. Returns whether all of it is gone."""
         try:
-            found = await asyncio.to_thread(self._with_files) - self.workers.keys()
+            found = await asyncio.to_thread(self._task_ids_with_files) - self.workers.keys()
             found |= (await self._engine.found(ContainerOwner.TASK)).keys()
             found |= await self._host.data_plane.attached() | await self._backends.images.mounted()
         except (SwarmError, OSError) as error:
@@ -241,7 +241,7 @@ class TaskSupervisor:
         def lasting() -> set[str]:
             known = (worker for worker in self.workers.values() if worker.is_assigned or not worker.machine.finished)
             held = [task for task in self._mirror.tasks.values() if task.id in self._unconfirmed]
-            return lasting_pods(
+            return pods_to_keep(
                 [*((each.task, each.status) for each in known), *((task, task.status) for task in held)]
             )
 
@@ -252,7 +252,7 @@ class TaskSupervisor:
             return False
         return True
 
-    def _with_files(self) -> set[str]:
+    def _task_ids_with_files(self) -> set[str]:
         """The ids of the tasks that have a log or secrets."""
         directories = self._backends.directories
         return {
@@ -302,7 +302,7 @@ class TaskSupervisor:
     def _adopt_unassigned(self) -> None:
         """Adopts the recorded tasks for which no assignments have arrived. Their workers then stop them."""
         for task_id, record in (self._recovered or {}).items():
-            self._add(task_id, record, Mirror())
+            self._start_worker(task_id, record, Mirror())
         self._adopt_unconfirmed(Mirror())
         self._recovered = None
 
@@ -375,7 +375,7 @@ class TaskSupervisor:
             and worker.task.slot != sidecar.slot
             and not worker.machine.finished
         ]
-        return least_used(partners, siblings, self._backends.directories)
+        return least_used_partner(partners, siblings, self._backends.directories)
 
     def by_image(self) -> Counter[str]:
         """Number of unfinished tasks, by the digest of their image."""

@@ -52,7 +52,7 @@ class TeamLimits:
             if reports != self._refused:
                 self._refused = reports
                 self.changed()
-            await self._until_due()
+            await self._wait_for_next_check()
 
     async def watch_volumes(self) -> None:
         while True:
@@ -60,16 +60,16 @@ class TeamLimits:
             if reports != self._large:
                 self._large = reports
                 self.changed()
-            await self._until_due()
+            await self._wait_for_next_check()
 
-    async def _until_due(self) -> None:
+    async def _wait_for_next_check(self) -> None:
         await self.assigned.wait_until(lambda: self.reports or self._limited_tasks())
         await sleep_about(INTERVAL)
 
     def _limited_tasks(self) -> dict[str, Task]:
         return {id_: task for id_, task in self.mirror().tasks.items() if task.team_id or task.HasField("team_limits")}
 
-    async def _counted(self, name: str) -> int:
+    async def _measure_volume(self, name: str) -> int:
         now = asyncio.get_running_loop().time
         began = now()
         self._counts = {volume: count for volume, count in self._counts.items() if count[1] > began}
@@ -91,7 +91,7 @@ class TeamLimits:
             size = await asyncio.to_thread(limit_size, self.volumes.path(name), limit)
             is_enforced = size is not None
             if size is None and limit:
-                size = await self._counted(name)
+                size = await self._measure_volume(name)
             if limit and size and size >= limit * NEARLY_FULL:
                 step = max(1, limit // 100)  # each new size is a write of the managers
                 yield LimitReport(

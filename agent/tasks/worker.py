@@ -41,7 +41,7 @@ from agent.session.mirror import Mirror
 from agent.tasks import events, failures, sidecars, views
 from agent.tasks.checks import TaskChecks, TaskNetwork
 from agent.tasks.data_reports import DataReports
-from agent.tasks.events import Command, Event, folded
+from agent.tasks.events import Command, Event, group_reports
 from agent.tasks.host import ServiceKey, TaskHost
 from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import TaskMachine, is_final, is_stop
@@ -50,7 +50,7 @@ from agent.tasks.pods import PodReadiness, sidecar_problem
 from agent.tasks.pre_start import PREPARED, StepLaunch, Steps, step_spec, wait_for_turn
 from agent.tasks.pre_stop import drain_connections, run_pre_stop
 from agent.tasks.project_files import project_files
-from agent.tasks.records import TaskRecord, differs, next_status, with_memory_kills
+from agent.tasks.records import TaskRecord, must_save_change, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
 from agent.volumes import guard
 
@@ -200,9 +200,9 @@ class TaskWorker:
         try:
             while not self.container.is_removed:
                 event = await self._events.get()
-                for command in folded(self.machine.handle(event)):
+                for command in group_reports(self.machine.handle(event)):
                     await self._execute(command)
-                self._tell_pod()
+                self._update_pod()
                 if self.machine.finished:
                     self.finished.set()
         finally:
@@ -217,22 +217,24 @@ class TaskWorker:
             case tuple():
                 await self._report(command)
             case events.Prepare():
-                self._spawn(self._prepare, failures.not_prepared)
+                self._spawn(self._prepare, failures.prepare_failed_event)
             case events.Start():
-                self._spawn(self._start, failures.not_started)
+                self._spawn(self._start, failures.start_failed_event)
             case events.Restart():
                 await cancel_and_wait(*self._jobs)
-                self._spawn(partial(self._restart, command.outcome), failures.not_started)
+                self._spawn(partial(self._restart, command.outcome), failures.start_failed_event)
             case events.WatchExit():
                 self._watch_run()
             case events.WatchReadiness():
-                self._spawn(partial(self._checks.watch_readiness, was_running=command.was_running), failures.unhealthy)
+                self._spawn(
+                    partial(self._checks.watch_readiness, was_running=command.was_running), failures.unhealthy_event
+                )
             case events.WatchHealth():
-                self._spawn(partial(self._watch_health, command.known_healthy), failures.unhealthy)
+                self._spawn(partial(self._watch_health, command.known_healthy), failures.unhealthy_event)
             case events.Drain():
                 self._spawn(self._drain, lambda _: events.Drained())
             case events.Stop():
-                self._spawn(self._stop, failures.lost)
+                self._spawn(self._stop, failures.lost_container_event)
             case events.CleanUp():
                 await cancel_and_wait(*self._jobs)
                 self._spawn(self._clean_up, lambda _: events.CleanedUp())
@@ -245,11 +247,11 @@ class TaskWorker:
 
     def _watch_run(self) -> None:
         """Starts the jobs that accompany one run of the container."""
-        self._spawn(self._watch_exit, failures.lost)
-        self._spawn(self._watch_partner, failures.unhealthy)
-        self._spawn(self._limit_grace, failures.lost)
+        self._spawn(self._watch_exit, failures.lost_container_event)
+        self._spawn(self._watch_partner, failures.unhealthy_event)
+        self._spawn(self._kill_after_short_grace, failures.lost_container_event)
         for job in (self._record_ports, self._record_project_files, *self.data.jobs()):
-            self._spawn(job, failures.unhealthy)
+            self._spawn(job, failures.unhealthy_event)
 
     async def _report(self, reports: tuple[events.Report, ...]) -> None:
         """Records the status after all these reports, then sends it to the managers."""
@@ -273,7 +275,7 @@ class TaskWorker:
         if not is_final(status.state) and (not before.state or status.container.pid):  # no steps of the start
             self.container.publish(self._view())
         try:
-            if is_final(status.state) or differs(before, status):
+            if is_final(status.state) or must_save_change(before, status):
                 await self._save()
         except SwarmError as error:
             # Report it anyway. A restarted agent can learn the rest from the container.
@@ -287,7 +289,7 @@ class TaskWorker:
             raise InternalError("the managers did not send the task's spec")
 
         if self.task.desired_state == types.TASK_STATE_READY:  # the old task stops when this one is prepared
-            await self._checks.routes.ask_old(self.task.expected.route_checks)
+            await self._checks.routes.query_old_tasks(self.task.expected.route_checks)
         task, find_partner = self.task, partial(self._others.partner, self.task)
         launch = TaskLaunch(task, self.spec, self._host, self._post, find_partner)
         specs = [step_spec(task.id, self.spec, step) for step in self.spec.task.pre_start]
@@ -297,7 +299,7 @@ class TaskWorker:
             steps = Steps(self.container, self._post, partial(self._before_step, launch), self._last_line)
             launches = [StepLaunch(task, spec, self._host, self._post, find_partner) for spec in specs]
             if task.pod_id and self._others.has_pod_started(task.pod_id):
-                launches = [step for step in launches if not step.finds_its_volumes()]
+                launches = [step for step in launches if not step.has_existing_shared_volumes()]
             await steps.run(launches, launch, self._may_start)
         await self.container.create(launch)
         self._note_exposed_ports(launch.image.config)
@@ -436,14 +438,14 @@ class TaskWorker:
                 self._host,
                 self.grace_period,
                 self._rng,
-                self._show_drain,
+                self._report_drain_progress,
                 may_drop=lambda: self.task.drops_connections,
             )
         elif (partner := self._others.worker(self.task.partner_id)) is not None and partner.should_stop:
             await partner.drained.wait()  # this sidecar may be what serves those connections
         self._post(events.Drained())
 
-    async def _show_drain(self, remark: str) -> None:
+    async def _report_drain_progress(self, remark: str) -> None:
         if self.machine.phase is events.Phase.DRAINING:
             status = deepcopy(self.status)
             status.message = f"running; {remark}" if remark else "running"
@@ -464,7 +466,7 @@ class TaskWorker:
         stop = partial(self.container.stop, self.record.stop_signal, left)
         await self.container.retry("it cannot be stopped", stop)
 
-    async def _limit_grace(self) -> None:
+    async def _kill_after_short_grace(self) -> None:
         """Kills the container when a shortened grace period is over.
 
         The managers may shorten the grace period after it has begun. The shorter period includes the time for draining
@@ -518,7 +520,7 @@ class TaskWorker:
         workers = self._others.sidecars(self.task) if self.task.sidecars else ()
         return sidecar_problem(self.task, ((worker.task, worker.status) for worker in workers))
 
-    def _tell_pod(self) -> None:
+    def _update_pod(self) -> None:
         if self.machine.phase in _PAST_DRAINING:
             self.drained.set()
         elif self.machine.phase is events.Phase.RUNNING and not self.pod.has_begun:
@@ -530,11 +532,11 @@ class TaskWorker:
     async def _watch_partner(self) -> None:
         if self.spec is None or not (name := partner_of(self.spec.task)):
             return
-        if not self.task.partner_id and (joined := sidecars.recorded(self.task_id, self._backends.directories)):
+        if not self.task.partner_id and (joined := sidecars.recorded_partner(self.task_id, self._backends.directories)):
             status = deepcopy(self.status)
             status.partner_id = joined.id  # so that the managers can make a pod of the two
             await self.note(status)
-        await sidecars.partner_exited(self.task_id, self._backends.directories)
+        await sidecars.wait_for_partner_exit(self.task_id, self._backends.directories)
         if self.task.partner_id:
             self._post(events.DesiredChanged(types.TASK_STATE_SHUTDOWN))
         else:
@@ -586,6 +588,6 @@ class TaskWorker:
         """Runs a job in the background. If it fails, `failed` turns the error into an event.
 
         Each job has its own `failed`, because the phase does not show which of the jobs failed."""
-        running = asyncio.create_task(failures.guarded(self.task_id, job, lambda error: self._post(failed(error))))
+        running = asyncio.create_task(failures.run_job(self.task_id, job, lambda error: self._post(failed(error))))
         self._jobs.add(running)
         running.add_done_callback(self._jobs.discard)

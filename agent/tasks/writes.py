@@ -38,7 +38,7 @@ from agent.containers.writes import WatchedMount, WriteWatch
 from agent.host.file_systems import Storage, storage_of
 from agent.images.interface import ImageConfig
 from agent.tasks.anonymous import AnonymousVolumes, TaskFacts
-from agent.tasks.inheritance import may_last, mounted_name
+from agent.tasks.inheritance import keepable_volumes, mounted_name
 
 QUICK_START = 1.0  # seconds; a task that is ready by then needs no watch of its start
 
@@ -60,7 +60,7 @@ class TaskWrites:
     ) -> None:
         self._container, self._backends, self._anonymous, self._facts = container, backends, anonymous, facts
         stamp = backends.directories.etc(container.id, container.owner) / ".watched"
-        self._watch = WriteWatch(backends.mount_watcher, stamp, self._note)
+        self._watch = WriteWatch(backends.mount_watcher, stamp, self._note_change)
         self._directories, self._volumes = set[str](), set[str]()
         self._without_data = set[str]()  # changed directories that count only for a database
         self._shared, self._named = set[str](), set[str]()
@@ -92,7 +92,7 @@ class TaskWrites:
         Call this when a step or the container has been created, and before it starts."""
         if mounts := [*self._data_mounts(launch, launch.image.config), *self._undeclared_volumes(launch)]:
             pid = await self._current_pid()
-            async for place, _ in self._places(mounts):
+            async for place, _ in self._mounts_to_watch(mounts):
                 await self._watch.add(place, pid)
         self._is_watching = True
 
@@ -105,8 +105,8 @@ class TaskWrites:
             view = await self._container.inspect()
         if mounts := [*self._data_mounts(launch(), settings.image_config(view)), *self._undeclared_volumes(launch())]:
             pid, seen_until = await self._current_pid(), self._watch.seen_until()
-            async for place, mount in self._places(mounts):
-                since = seen_until or await self._first_use(mount) or view.created_at.seconds
+            async for place, mount in self._mounts_to_watch(mounts):
+                since = seen_until or await self._first_use_time(mount) or view.created_at.seconds
                 await self._watch.add(place, pid, since)
         self._is_watching = True
 
@@ -188,11 +188,11 @@ class TaskWrites:
             for mount in data_directories(container, is_database=True):
                 yield _DataMount(mount.source, mount.target, holds_data=mount in with_data)
         is_kept = facts.spec is not None and keeps_anonymous_volumes(facts.spec)
-        for volume in may_last(launch.id, settings.volumes_of(launch.id, container, image) if is_kept else ()):
+        for volume in keepable_volumes(launch.id, settings.volumes_of(launch.id, container, image) if is_kept else ()):
             if not volume.read_only and (name := mounted_name(facts.task, volume, volumes)):
                 yield _DataMount(str(volumes.path(name) / volume.options.subpath), volume.target, is_volume=True)
 
-    async def _places(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[WatchedMount, _DataMount]]:
+    async def _mounts_to_watch(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[WatchedMount, _DataMount]]:
         """Yields the local mounts that have no recorded write yet. Also records which directories are on file
         servers."""
         for mount in mounts:
@@ -218,14 +218,14 @@ class TaskWrites:
                 return state.pid if state.exit_code is None else 0
         return 0
 
-    async def _first_use(self, mount: _DataMount) -> float | None:
+    async def _first_use_time(self, mount: _DataMount) -> float | None:
         """When a task first used this host directory, if known. None for a volume.
 
         An earlier release of the agent watched no writes. So the search includes the writes of earlier tasks."""
         paths = ExpectedPaths.of(self._backends.directories)
         return None if mount.is_volume or mount.name else await asyncio.to_thread(paths.first_use, Path(mount.source))
 
-    def _note(self, place: WatchedMount, is_data: bool) -> bool:
+    def _note_change(self, place: WatchedMount, is_data: bool) -> bool:
         """Notes a changed file, and returns whether the watch of that place may end."""
         mounts = self._mounts[place]
         if named := {each.name for each in mounts} - {""}:

@@ -39,7 +39,7 @@ from swarm.v1.node_pb2 import StoredCopy
 from agent.host.disk import RESERVE, disk_error, exchange, link_tree, remove_tree, reserve, tree_sizes
 from agent.host.trash import TRASH
 from agent.volumes import file_lists, unfinished
-from agent.volumes.retention import SHRUNK, Earlier, kept
+from agent.volumes.retention import SHRINK_THRESHOLD, EarlierCopy, copies_to_keep
 
 if TYPE_CHECKING:
     from agent.volumes.blocks.spares import Spares
@@ -141,7 +141,7 @@ class CopyStore:
         hard links. So never write to them or move them into a volume: copy them."""
         if not exists(self.content(volume)):  # it became a volume, whose writes change the shared files
             return []
-        places = (place for _, place in sorted(self._earlier(volume).items(), reverse=True))
+        places = (place for _, place in sorted(self._earlier_directories(volume).items(), reverse=True))
         return [(about, place / _CONTENT) for place in places if (about := read_about(place / _ABOUT)) is not None]
 
     @asynccontextmanager
@@ -214,9 +214,9 @@ class CopyStore:
         self.spares(volume).moment = ""  # so that rsync leaves no file out
         try:
             if volume not in self._trusted:
-                await run_shielded(asyncio.to_thread(unfinished.distrust, incoming, self.content(volume)))
+                await run_shielded(asyncio.to_thread(unfinished.mark_unverified, incoming, self.content(volume)))
                 self._trusted.add(volume)
-            await unfinished.keep_parts(incoming)
+            await unfinished.keep_partial_files(incoming)
         except (OSError, SwarmError) as error:
             log.warning("the unfinished copy of the volume %s starts again: %s", volume, error)
             self._trusted.discard(volume)
@@ -269,8 +269,8 @@ class CopyStore:
                 await run_shielded(asyncio.to_thread(write_about, incoming / _ABOUT, About(volume=volume)))
             with new.open("wb") as listing:
                 async for chunk in chunks:
-                    listing.write(file_lists.unpacked(chunk))
-            await file_lists.take_list(new, place / "versions", [incoming / _CONTENT, complete])
+                    listing.write(file_lists.decompress_chunk(chunk))
+            await file_lists.apply_new_list(new, place / "versions", [incoming / _CONTENT, complete])
         except (OSError, CommandFailed) as error:
             await self.free_space(volume)  # raises a clear error if the cause is a full disk
             raise disk_error(error, place) from error
@@ -293,16 +293,16 @@ class CopyStore:
                 self._moments[start.volume] = start.moment
                 return
             if partial:
-                await file_lists.match_list(place / "versions", place / "incoming" / _CONTENT)
+                await file_lists.prune_and_verify_tree(place / "versions", place / "incoming" / _CONTENT)
             if start.set_round:
                 await self._sync(start.volume)  # now, because the sender does not wait long for the completion
                 self._waiting[start.volume] = start
                 return
-            size = await self._seal(start)
+            size = await self._write_metadata_and_sync(start)
             await run_shielded(asyncio.to_thread(self._exchange, [start.volume]))
         except OSError as error:
             raise disk_error(error, place) from error
-        await self._clean_up(start, size)
+        await self._clean_up_replaced_copy(start, size)
 
     def waiting(self, volume: str, set_round: str) -> About:
         """The metadata of a copy that has arrived in the round `set_round`, and waits for the other volumes of its copy
@@ -327,14 +327,14 @@ class CopyStore:
                 if start.volume in request.frozen:
                     start.contents_at.CopyFrom(request.frozen_at)
             try:
-                sizes = [await self._seal(start) for start in starts]
+                sizes = [await self._write_metadata_and_sync(start) for start in starts]
                 async with self._completing_lock:
                     await asyncio.to_thread(durable.write_atomically, self._completing, request.set_round.encode())
                     await asyncio.to_thread(self._exchange_set)
             except OSError as error:
                 raise disk_error(error, self._directory) from error
             for start, size in zip(starts, sizes, strict=True):
-                await self._clean_up(start, size)
+                await self._clean_up_replaced_copy(start, size)
 
     async def recover(self) -> None:
         """Finishes a `complete_together` that a power cut has interrupted.
@@ -352,7 +352,7 @@ class CopyStore:
         self._exchange([name for name, about in incoming.items() if about and about.set_round == set_round])
         self._completing.unlink()
 
-    async def _seal(self, start: About) -> int:
+    async def _write_metadata_and_sync(self, start: About) -> int:
         """Writes the final metadata of the incoming copy, and syncs the copy to disk. Returns its size. Raises
         OSError."""
         incoming = self._directory / start.volume / "incoming"
@@ -380,36 +380,36 @@ class CopyStore:
         for place in places:
             durable.sync(place)
 
-    async def _clean_up(self, new: About, size: int) -> None:
+    async def _clean_up_replaced_copy(self, new: About, size: int) -> None:
         """Keeps or removes the copy that `new` has replaced."""
         replaced = self._directory / new.volume / "incoming"
         try:
-            await self._retire(new, replaced, size)
+            await self._keep_as_earlier_copy(new, replaced, size)
         except OSError as error:
             log.warning("no earlier copy of the volume %s was kept: %s", new.volume, error)
         await _remove_copy(replaced)
         await self._prune_earlier(new.volume)
 
-    async def _retire(self, new: About, replaced: Path, new_size: int) -> None:
+    async def _keep_as_earlier_copy(self, new: About, replaced: Path, new_size: int) -> None:
         """Adds a copy to the earlier ones, and removes those that are no longer needed. Raises OSError."""
         about, now = read_about(replaced / _ABOUT), seconds_of(new.contents_at)
         if about is None or not exists(replaced / _CONTENT):
             return
         size, directory = await _size(replaced), replaced.with_name(_EARLIER)
-        number = max((each.number for each in self._earlier(new.volume)), default=0) + 1
+        number = max((each.number for each in self._earlier_directories(new.volume)), default=0) + 1
         directory.mkdir(exist_ok=True)
-        replaced.rename(directory / f"{number}_{size if new_size < size * SHRUNK else 0}_{now:.0f}")
-        found = self._earlier(new.volume)
-        staying = {found[each] for each in kept(list(found), now)}
+        replaced.rename(directory / f"{number}_{size if new_size < size * SHRINK_THRESHOLD else 0}_{now:.0f}")
+        found = self._earlier_directories(new.volume)
+        staying = {found[each] for each in copies_to_keep(list(found), now)}
         for place in set(directory.iterdir()) - staying:
             await _remove_copy(place)
 
-    def _earlier(self, volume: str) -> dict[Earlier, Path]:
+    def _earlier_directories(self, volume: str) -> dict[EarlierCopy, Path]:
         found = {}
         for place in (self._directory / volume / _EARLIER).glob("*_*_*"):
             if (about := read_about(place / _ABOUT)) is not None:
                 number, size, replaced_at = map(int, place.name.split("_"))
-                found[Earlier(number, seconds_of(about.contents_at), size, replaced_at)] = place
+                found[EarlierCopy(number, seconds_of(about.contents_at), size, replaced_at)] = place
         return found
 
     async def _prune_earlier(self, held: str) -> None:
@@ -427,7 +427,7 @@ class CopyStore:
                 continue
             async with lock:
                 await remove_tree(self._directory / volume / _SPARES)  # they also hold the files of earlier copies
-                for _, place in sorted(self._earlier(volume).items()):
+                for _, place in sorted(self._earlier_directories(volume).items()):
                     if not _free_bytes(place, LOW_SPACE_RESERVES):
                         log.warning(
                             "an earlier copy of the volume %s is removed, because the disk is nearly full", volume
@@ -477,7 +477,7 @@ async def _remove_copy(copy: Path) -> None:
     await remove_tree(copy)
 
 
-def copied_to(volume: types.Volume) -> tuple[str, ...]:
+def copy_target_ids(volume: types.Volume) -> tuple[str, ...]:
     """The ids of the nodes to which the volume is copied: those that keep a copy, and the destination of a move."""
     ids = [copy.node_id for copy in volume.copies] + [volume.home.next_node_id]
     return tuple(id_ for id_ in dict.fromkeys(ids) if id_ and id_ != volume.home.node_id)

@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 PAUSE = 1.0  # seconds between two passes at least, because changes come in bursts
 CHECK_INTERVAL = 30.0  # seconds between two looks at the disk, while volumes are set aside
-SHORT = 2  # a disk runs short if it has less than so many times its reserve left
+LOW_SPACE_RESERVES = 2  # a disk runs short if it has less than so many times its reserve left
 
 
 class Discarder:
@@ -51,7 +51,7 @@ class Discarder:
     async def run(self) -> None:
         """Removes discarded and expired anonymous volumes when no container uses them, until cancelled."""
         while True:
-            changed, unwanted = self._changed.upcoming, self._unwanted()
+            changed, unwanted = self._changed.upcoming, self._removable_volumes()
             while (self._discarded or self._set_aside) and (name := await asyncio.to_thread(next, unwanted, "")):
                 try:
                     await self._store.remove(name)
@@ -62,14 +62,14 @@ class Discarder:
             await (self._changed.wait_until(changed.is_set, CHECK_INTERVAL) if self._set_aside else changed.wait())
             await asyncio.sleep(PAUSE)
 
-    def _unwanted(self) -> Iterator[str]:
+    def _removable_volumes(self) -> Iterator[str]:
         """Yields the names of the volumes to remove now. Reads files.
 
         The caller removes each volume before it asks for the next, because that may free enough space."""
         yield from filter(self._is_unused, sorted(self._discarded))
         for each in sorted(self._set_aside, key=lambda each: (each.binds, seconds_of(each.since))):
             name, has_expired = each.volume.name, self._clock.wall() >= seconds_of(each.since) + SET_ASIDE_FOR
-            if each in self._set_aside and (has_expired or self._stays_short(name)) and self._is_unused(name):
+            if each in self._set_aside and (has_expired or self._is_still_low_on_space(name)) and self._is_unused(name):
                 log.info(
                     "removing the volume %s: %s", name, "its time is over" if has_expired else "its disk runs short"
                 )
@@ -78,15 +78,17 @@ class Discarder:
     def _is_unused(self, name: str) -> bool:
         return bool(owner_of_anonymous(name)) and self._store.knows(name) and not self._store.users(name)
 
-    def _stays_short(self, name: str) -> bool:
+    def _is_still_low_on_space(self, name: str) -> bool:
         """Whether the volume's disk is low on space, even after this call has emptied the trash."""
-        if self._is_disk_short(name):
+        if self._is_low_on_space(name):
             TRASH.empty()
-        return self._is_disk_short(name)
+        return self._is_low_on_space(name)
 
-    def _is_disk_short(self, name: str) -> bool:
+    def _is_low_on_space(self, name: str) -> bool:
         try:
             disk = os.statvfs(self._store.path(name).parent)
         except OSError:
             return False
-        return disk.f_bavail * disk.f_frsize < SHORT * reserve(disk) or disk.f_favail < SHORT * file_reserve(disk)
+        return disk.f_bavail * disk.f_frsize < LOW_SPACE_RESERVES * reserve(
+            disk
+        ) or disk.f_favail < LOW_SPACE_RESERVES * file_reserve(disk)

@@ -26,7 +26,7 @@ from swarm.host.process import CommandFailed, kill_group, run, start_helper
 from swarm.host.python import python
 
 from agent.host.disk import remove_tree
-from agent.volumes.listing import GONE, Settled, records
+from agent.volumes.listing import PATH_GONE_ERRNOS, Settled, records
 from agent.volumes.listing import record as record_of
 
 TIMEOUT = 3600.0
@@ -74,7 +74,7 @@ async def largest_files(source: Path, min_bytes: int, count: int) -> list[bytes]
 
 
 @asynccontextmanager
-async def comparing(
+async def change_detector(
     source: Path, listing: IO[bytes], share_bytes: int = SHARE_BYTES
 ) -> AsyncIterator[Callable[[], Awaitable[list[bytes]]]]:
     """Starts processes that compare `source` with the file list `listing`, and yields a function that queries them.
@@ -91,10 +91,10 @@ async def comparing(
             )
             stack.push_async_callback(kill_group, process)
             processes.append(process)
-        yield partial(_changed, processes)
+        yield partial(_ask_for_changed_paths, processes)
 
 
-async def _changed(processes: Sequence[asyncio.subprocess.Process]) -> list[bytes]:
+async def _ask_for_changed_paths(processes: Sequence[asyncio.subprocess.Process]) -> list[bytes]:
     for process in processes:
         assert process.stdin is not None
         process.stdin.write(b"\n")
@@ -109,13 +109,13 @@ async def _changed(processes: Sequence[asyncio.subprocess.Process]) -> list[byte
     return [b"" if path == b"." else path for path in paths]
 
 
-def packed(listing: IO[bytes]) -> Iterator[bytes]:
+def compress_list(listing: IO[bytes]) -> Iterator[bytes]:
     """Yields the file list in compressed chunks."""
     for offset in range(0, os.fstat(listing.fileno()).st_size, _CHUNK_BYTES):
         yield zlib.compress(os.pread(listing.fileno(), _CHUNK_BYTES, offset), 1)
 
 
-def unpacked(chunk: bytes) -> bytes:
+def decompress_chunk(chunk: bytes) -> bytes:
     """Decompresses a chunk of the list. Raises InvalidArgument."""
     try:
         return zlib.decompressobj().decompress(chunk, _CHUNK_BYTES)
@@ -123,7 +123,7 @@ def unpacked(chunk: bytes) -> bytes:
         raise InvalidArgument(f"the list of a volume's files is damaged: {error}") from error
 
 
-async def take_list(new: Path, last: Path, trees: Sequence[Path]) -> None:
+async def apply_new_list(new: Path, last: Path, trees: Sequence[Path]) -> None:
     """Compares the file list `new` with the list `last`, and then replaces `last` with it. Raises OSError or
     SwarmError.
 
@@ -134,7 +134,7 @@ async def take_list(new: Path, last: Path, trees: Sequence[Path]) -> None:
     try:
         await asyncio.to_thread(last.touch)
         await run(words, timeout=TIMEOUT, env={"LC_ALL": "C"}, cwd=new.parent)
-        await asyncio.to_thread(_mark, changes, [tree.resolve() for tree in trees])
+        await asyncio.to_thread(_shift_times_of_changed_files, changes, [tree.resolve() for tree in trees])
     except CommandFailed:
         last.unlink(missing_ok=True)  # it may be damaged; without it, the next pass compares all files
         raise
@@ -143,7 +143,7 @@ async def take_list(new: Path, last: Path, trees: Sequence[Path]) -> None:
     new.rename(last)
 
 
-def _mark(changes: Path, trees: Sequence[Path]) -> None:
+def _shift_times_of_changed_files(changes: Path, trees: Sequence[Path]) -> None:
     for record in _records(changes):
         time, _, name = record.partition(" ")[2].partition(" ")
         for tree in trees:
@@ -151,7 +151,7 @@ def _mark(changes: Path, trees: Sequence[Path]) -> None:
             try:
                 status = os.lstat(path)
             except OSError as error:
-                if error.errno not in GONE:
+                if error.errno not in PATH_GONE_ERRNOS:
                     raise
                 continue
             seconds, nanoseconds = divmod(status.st_mtime_ns, 10**9)
@@ -160,7 +160,7 @@ def _mark(changes: Path, trees: Sequence[Path]) -> None:
                 os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns - 1))
 
 
-async def match_list(listing: Path, tree: Path) -> None:
+async def prune_and_verify_tree(listing: Path, tree: Path) -> None:
     """Removes the files from `tree` that are not in the file list.
 
     Raises Conflict if a listed file is missing, or has another type or mtime. Also raises other SwarmErrors."""

@@ -48,6 +48,7 @@ _STOP_SIGNALS = (
 
 class GuardedLease(NamedTuple):
     """A container's parent cgroup, and the time (CLOCK_BOOTTIME) at which its lease expires."""
+
     cgroup_parent: str
     until: float
 

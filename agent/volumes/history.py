@@ -85,7 +85,7 @@ class VersionHistory:
             if not about.volume_id and not volume_versions.has_version(about):
                 self._advance(name, about)
 
-    def before_writes(self, name: str) -> None:
+    def advance_before_writes(self, name: str) -> None:
         """Advances the volume's version. Call this before a container starts that may write to the volume.
 
         A volume that never had a primary node only gets its first version."""
@@ -93,7 +93,7 @@ class VersionHistory:
             if about.volume_id or not about.version.branches:
                 self._advance(name, about)
 
-    def before_copy(self, name: str, *, in_use: bool) -> About:
+    def version_for_copy(self, name: str, *, in_use: bool) -> About:
         """Returns the metadata, with the version, that a copy or a backup gets. Call this before the files are read.
 
         If the volume is `in_use`, its version advances both before and after. So the result is newer than all earlier
@@ -153,7 +153,9 @@ class VersionHistory:
         self._ensure_term(about)
         about.compared = False
         about.version.CopyFrom(
-            volume_versions.advanced(about.version, 0 if self._is_ours(name, about) else self._new_id())
+            volume_versions.advanced(
+                about.version, 0 if self._was_advanced_by_this_process(name, about) else self._new_id()
+            )
         )
         self._tips[name] = about.version.branches[-1].id, about.version.branches[-1].position
 
@@ -161,7 +163,7 @@ class VersionHistory:
         if not volume_versions.has_version(about):
             about.version.term.CopyFrom(Term(series=self._new_id(), number=1))
 
-    def _is_ours(self, name: str, about: About) -> bool:
+    def _was_advanced_by_this_process(self, name: str, about: About) -> bool:
         branches = about.version.branches
         return bool(branches) and (branches[-1].id, branches[-1].position) == self._tips.get(name)
 

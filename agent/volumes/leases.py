@@ -88,20 +88,20 @@ class Leases:
         for volume in self._volumes():
             if not needs_lease(volume):
                 self._until.pop(volume.id, None)
-        tasks = self._needy_tasks()
+        tasks = self._tasks_needing_lease()
         for id_ in self._leased_tasks - tasks:
             del self._until[id_]
         self._leased_tasks &= tasks
-        if not self._needed():
+        if not self._needed_lease_ids():
             return 0
         self._number += 1
         self._asked[self._number] = self._now()
         return self._number
 
-    def _needed(self) -> set[str]:
-        return {each.id for each in self._volumes() if needs_lease(each)} | self._needy_tasks()
+    def _needed_lease_ids(self) -> set[str]:
+        return {each.id for each in self._volumes() if needs_lease(each)} | self._tasks_needing_lease()
 
-    def _needy_tasks(self) -> set[str]:
+    def _tasks_needing_lease(self) -> set[str]:
         return {id_ for id_, needs in self._tasks().items() if needs}
 
     async def answered(self, response: dispatcher.Leases) -> bool:
@@ -122,7 +122,7 @@ class Leases:
         self._granted.beat()
         if has_first:
             self._on_first()
-        return any(self._until.get(id_, 0.0) > self._now() for id_ in self._needed() - granted)
+        return any(self._until.get(id_, 0.0) > self._now() for id_ in self._needed_lease_ids() - granted)
 
     def holds(self, volume_id: str) -> bool:
         """Whether this node has got a lease for the volume. Its containers are then killed when that lease expires."""
@@ -142,7 +142,7 @@ class Leases:
 
     async def wait_for_task(self, task_id: str) -> None:
         """Waits without a timeout until the task has its lease."""
-        await self._granted.wait_until(lambda: self._lasts(task_id))
+        await self._granted.wait_until(lambda: self._lasts_long_enough(task_id))
 
     async def admit_task(self, task_id: str) -> None:
         """Waits until the task has its lease. Raises NoLease after a timeout.
@@ -151,11 +151,11 @@ class Leases:
         await self._admit(task_id, "run the task, which could be running elsewhere")
 
     async def _admit(self, id_: str, purpose: str) -> None:
-        if not await self._granted.wait_until(lambda: self._lasts(id_), self._admit_timeout):
+        if not await self._granted.wait_until(lambda: self._lasts_long_enough(id_), self._admit_timeout):
             raise NoLease(f"the managers do not confirm that this node may {purpose}")
         await self._update_guard()
 
-    def _lasts(self, id_: str) -> bool:
+    def _lasts_long_enough(self, id_: str) -> bool:
         return self._until.get(id_, 0.0) >= self._now() + MIN_REMAINING
 
     async def run(self) -> None:
@@ -182,8 +182,8 @@ class Leases:
         async with self._writing:
             users = await asyncio.to_thread(self._users)
             before = guard.read(self._run)
-            entries = entries_of(
-                needs_of(self._volumes(), users, self._tasks()), users, self._until, before, self._parent_of
+            entries = guard_entries(
+                leases_by_container(self._volumes(), users, self._tasks()), users, self._until, before, self._parent_of
             )
             if entries != before:
                 guard.write(self._run, entries)
@@ -200,7 +200,7 @@ class Leases:
                     )
 
 
-def needs_of(
+def leases_by_container(
     volumes: Iterable[types.Volume], users: Mapping[str, Sequence[str]], tasks: Mapping[str, bool]
 ) -> dict[str, set[str]]:
     """The ids of the leases that each container needs. An empty set means that it needs none any more."""
@@ -211,7 +211,7 @@ def needs_of(
     return needs
 
 
-def entries_of(
+def guard_entries(
     needs: Mapping[str, set[str]],
     users: Mapping[str, Sequence[str]],
     until: Mapping[str, float],

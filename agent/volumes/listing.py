@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 _CHUNK_BYTES = 1 << 20
-GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+PATH_GONE_ERRNOS = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
 class Settled(NamedTuple):
@@ -64,7 +64,7 @@ class Tree:
                     os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=self._handles[-1])
                 )
             except OSError as error:
-                if error.errno not in GONE:
+                if error.errno not in PATH_GONE_ERRNOS:
                     raise
                 return None
             self._names.append(name)
@@ -144,12 +144,12 @@ def _list(root: str, settled: Settled) -> Iterator[bytes]:
             yield record(path, status, settled)
 
 
-type _Known = dict[bytes, list[tuple[bytes, int, int]]]  # directory → name, inode and ctime of its entries
+type _EntriesByDirectory = dict[bytes, list[tuple[bytes, int, int]]]  # directory → name, inode and ctime of its entries
 
 
-def _share(descriptor: int, index: int, shares: int) -> _Known:
+def _load_share(descriptor: int, index: int, shares: int) -> _EntriesByDirectory:
     """Loads part number `index` of a file list that is divided into `shares` equal parts, one for each process."""
-    known: _Known = {}
+    known: _EntriesByDirectory = {}
     for number, each in enumerate(records(descriptor)):
         if number // 1000 % shares == index:
             listed, _, path = each.split(b" ", 2)
@@ -162,7 +162,7 @@ def _share(descriptor: int, index: int, shares: int) -> _Known:
     return known
 
 
-def _changed(root: str, known: _Known) -> Iterator[bytes]:
+def _find_changed_paths(root: str, known: _EntriesByDirectory) -> Iterator[bytes]:
     """Yields the known paths that have changed or are gone.
 
     Containers are frozen while this runs, so it does only one system call for each file."""
@@ -188,9 +188,9 @@ def main(command: str, root: str, descriptor: str, *arguments: str) -> None:
         with open(f"/proc/self/fd/{descriptor}", "wb") as listing:  # noqa: PTH123
             listing.writelines(_list(root, Settled(float(arguments[0]), frozenset(map(int, arguments[1:])))))
         return
-    known = _share(int(descriptor), *map(int, arguments))
+    known = _load_share(int(descriptor), *map(int, arguments))
     for _ in sys.stdin:
-        paths = b"".join(_changed(root, known))
+        paths = b"".join(_find_changed_paths(root, known))
         sys.stdout.buffer.write(b"%d\n%b" % (len(paths), paths))
         sys.stdout.flush()
 

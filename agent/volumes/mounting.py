@@ -29,7 +29,7 @@ _WINDOWS_SHARES = ("cifs", "smb3")
 log = logging.getLogger(__name__)
 
 
-def check_same(wanted: VolumeSpec, existing: VolumeSpec, *, is_lenient: bool) -> None:
+def check_same_options(wanted: VolumeSpec, existing: VolumeSpec, *, is_lenient: bool) -> None:
     """Raises FailedPrecondition if the existing volume has another driver or other options than the wanted one.
 
     If `is_lenient`, other options only cause a warning, and the volume is used as it is, as in Docker."""
@@ -65,10 +65,10 @@ async def mount(options: Mapping[str, str], target: Path, timeout: float = MOUNT
     """Mounts `device` with the file system `type` and the mount options `o` at `target`.
 
     Raises FailedPrecondition with the reason, which contains no options."""
-    chosen = await with_address(options)
+    chosen = await resolve_server_address(options)
     table = linux.memfd_create("fstab")
     try:
-        os.write(table, table_entry(chosen, target).encode())
+        os.write(table, fstab_line(chosen, target).encode())
         done = await run(
             ["mount", "--internal-only", "--fstab", f"/proc/self/fd/{table}", target],
             timeout=timeout,
@@ -85,7 +85,7 @@ async def mount(options: Mapping[str, str], target: Path, timeout: float = MOUNT
         raise FailedPrecondition(done.complaint.partition("\n")[0].removeprefix(f"mount: {target}: "))
 
 
-def table_entry(options: Mapping[str, str], target: Path) -> str:
+def fstab_line(options: Mapping[str, str], target: Path) -> str:
     """The line of an fstab that mounts a volume."""
     words = (options["device"], str(target), options["type"], options.get("o") or "defaults", "0", "0")
     return " ".join(map(_escaped, words)) + "\n"
@@ -95,7 +95,7 @@ def _escaped(word: str) -> str:
     return "".join(f"\\{ord(character):03o}" if character in " \t\n\\#" else character for character in word)
 
 
-async def with_address(options: Mapping[str, str]) -> dict[str, str]:
+async def resolve_server_address(options: Mapping[str, str]) -> dict[str, str]:
     """The options with the address of the file server instead of its name, because the kernel does not resolve names.
 
     The name is in `addr=`. For Windows shares it may also be in the device, `//HOST/SHARE`."""

@@ -34,13 +34,13 @@ def limit_size(directory: Path, limit: int) -> int | None:
         project = _FIRST_PROJECT + os.fstat(root).st_ino % _FIRST_PROJECT
         _quotactl(root, _SET_QUOTA, project, _QUOTA.pack(-(-limit // 1024), *[0] * 7, _HAS_BLOCK_LIMITS))
         if limit and _attributes(root)[3] != project:
-            _join_all(root, project)
+            _assign_tree_to_project(root, project)
         used: int = _QUOTA.unpack(_quotactl(root, _GET_QUOTA, project, bytes(_QUOTA.size)))[2]
         return used
     return None
 
 
-def _join_all(root: int, project: int) -> None:
+def _assign_tree_to_project(root: int, project: int) -> None:
     """Assigns all files and directories of a tree to the quota project.
 
     The root comes last, so `limit_size` repeats the work if it was interrupted."""
@@ -50,11 +50,11 @@ def _join_all(root: int, project: int) -> None:
                 mode = os.lstat(name, dir_fd=parent).st_mode
                 if stat.S_ISREG(mode) or stat.S_ISDIR(mode):
                     with _opened(name, parent) as file:
-                        _join(file, project)
-    _join(root, project)
+                        _assign_to_project(file, project)
+    _assign_to_project(root, project)
 
 
-def _join(file: int, project: int) -> None:
+def _assign_to_project(file: int, project: int) -> None:
     flags, extent_size, extents, _, copy_size = _attributes(file)
     if stat.S_ISDIR(os.fstat(file).st_mode):
         flags |= _INHERITS_PROJECT

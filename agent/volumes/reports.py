@@ -14,7 +14,7 @@ from swarm.rpc import reads
 from swarm.v1.dispatcher_pb2 import VolumeReport
 from swarm.v1.node_pb2 import ListNodeVolumesResponse
 
-from agent.volumes.replication.earlier_copies import moments
+from agent.volumes.replication.earlier_copies import earlier_copy_times
 from agent.volumes.store import VolumeStore
 
 SCAN_INTERVAL = 30.0  # seconds
@@ -28,7 +28,7 @@ async def list_volumes(volumes: VolumeStore, *, sizes: bool) -> ListNodeVolumesR
         response.copies[about.volume_id].contents_at.CopyFrom(about.contents_at)
     response.stored_copies.extend(await volumes.copies.listed(sizes=sizes))
     for copy in response.stored_copies:
-        copy.earlier.extend(await asyncio.to_thread(moments, volumes, copy.name))
+        copy.earlier.extend(await asyncio.to_thread(earlier_copy_times, volumes, copy.name))
     return response
 
 

@@ -13,19 +13,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 KEPT_FOR = 3600.0  # seconds
-SHRUNK = 0.9  # a volume has shrunk a lot if less than this share is left
+SHRINK_THRESHOLD = 0.9  # a volume has shrunk a lot if less than this share is left
 MAX_BEFORE_SHRINKING = 3  # the largest ones stay
 
 
 @dataclass(frozen=True, order=True)
-class Earlier:
+class EarlierCopy:
     number: int  # rises with each copy
     contents_at: float  # seconds since the epoch
     size: int = 0  # bytes, if the next copy was much smaller
     replaced_at: float = 0.0  # `contents_at` of that copy
 
 
-def kept(copies: Sequence[Earlier], now: float) -> set[Earlier]:
+def copies_to_keep(copies: Sequence[EarlierCopy], now: float) -> set[EarlierCopy]:
     """Selects the earlier copies to keep. At least one is kept. `now` is the time of the newest complete copy."""
     copies = sorted(copies)
     old = next((each for each in reversed(copies) if now - each.contents_at >= KEPT_FOR), copies[0])

@@ -46,7 +46,7 @@ from agent.volumes.copies import About, CopyStore
 from agent.volumes.expected import ExpectedVolumes
 from agent.volumes.history import VersionHistory
 from agent.volumes.inventory import VolumeInventory, is_empty, is_named
-from agent.volumes.mounting import CHECK_TIMEOUT, COPY_TIMEOUT, check_same, fill, is_mounted, mount_volume
+from agent.volumes.mounting import CHECK_TIMEOUT, COPY_TIMEOUT, check_same_options, fill, is_mounted, mount_volume
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.plugins.mounts import Kill, PluginVolumes
 from agent.volumes.subpaths import empty_subpath, fill_subpath, release_subpaths
@@ -152,14 +152,14 @@ class VolumeStore(VolumeInventory):
                     stored.labels[SINGLE_WRITER_LABEL] = "true"  # standalone containers must find it here
                     await run_shielded(asyncio.to_thread(self._write_spec, stored))
                 if is_new:
-                    self._check_same(spec)
+                    self._check_same_options(spec)
                 await self._mount(container_id, spec.name, image)
                 if writes and self._has_version(spec.name):
-                    await asyncio.to_thread(self.history.before_writes, spec.name)
+                    await asyncio.to_thread(self.history.advance_before_writes, spec.name)
                 self._provided.add(container_id)
                 if not self.is_standalone(container_id):
                     self._touch(spec.name)
-                    self._expect(spec.name)
+                    self._mark_as_expected(spec.name)
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be prepared: {error}") from error
             finally:
@@ -193,7 +193,7 @@ class VolumeStore(VolumeInventory):
                 if has_files:
                     self._check_writer(container_id, spec)
                     if self._has_version(name):
-                        self.history.before_writes(name)
+                        self.history.advance_before_writes(name)
                 declared = (self.swarm.declared(name) or types.Volume()).spec
                 owner = owner_of(spec) or owner_of(declared) or owner_of(wanted)
                 fill_subpath(image, target, owner if is_directory(spec) else None)
@@ -273,11 +273,11 @@ class VolumeStore(VolumeInventory):
                     await self._unmount(name)
             self.swarm.changed()
         self._provided.discard(container_id)
-        for name in self.anonymous_of(container_id):
+        for name in self.anonymous_volumes_of(container_id):
             await self._remove_anonymous(self.path(name))
         self._released.beat()
 
-    def anonymous_of(self, container_id: str) -> list[str]:
+    def anonymous_volumes_of(self, container_id: str) -> list[str]:
         """The names of the anonymous volumes that are removed with the container. Reads files."""
         names = self._names()
         return [
@@ -316,7 +316,7 @@ class VolumeStore(VolumeInventory):
                     self.swarm.changed()
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be created: {error}") from error
-            self._check_same(spec)
+            self._check_same_options(spec)
             made = containers.LocalVolume(spec=self._spec(spec.name), mountpoint=str(self.path(spec.name)))
             made.created_at.CopyFrom(timestamp(self._spec_file(spec.name).stat().st_mtime))
             made.users.extend(self.users(spec.name))
@@ -389,7 +389,7 @@ class VolumeStore(VolumeInventory):
         files."""
         if name not in self._names():
             raise NotFound(f"there is no volume {name} on this node")
-        self._check_here(name)
+        self._check_stored_locally(name)
         return self.path(name)
 
     @asynccontextmanager
@@ -398,7 +398,7 @@ class VolumeStore(VolumeInventory):
 
         Raises InUse if a container uses it, and FailedPrecondition if a plugin or a mounted device stores its files."""
         async with self.unused(name) as path:
-            self._check_here(name)
+            self._check_stored_locally(name)
             yield path
 
     def check_replaceable(self, name: str) -> None:
@@ -407,13 +407,13 @@ class VolumeStore(VolumeInventory):
         Raises InUse if a standalone container uses it, and FailedPrecondition if a plugin or a mounted device stores
         its files."""
         self._check_no_standalone(name, self.users(name))
-        self._check_here(name)
+        self._check_stored_locally(name)
 
     def _check_no_standalone(self, name: str, users: Iterable[str]) -> None:
         if standalone := ", ".join(user[:12] for user in users if self.is_standalone(user)):
             raise InUse(f"the volume {name} is used on this node by {standalone}; remove these containers first")
 
-    def _check_here(self, name: str) -> None:
+    def _check_stored_locally(self, name: str) -> None:
         if plugin := self.plugin_of(name):
             raise FailedPrecondition(f"the plugin {plugin} stores the volume {name}; use the tools of that storage")
         device = self._spec(name).options.get("device")
@@ -453,7 +453,7 @@ class VolumeStore(VolumeInventory):
             self._write_spec(spec or types.VolumeSpec(name=name))
             durable.rename(content, self.path(name))
         self._touch(name, used_at)
-        self._expect(name)
+        self._mark_as_expected(name)
 
     def add_labels(self, name: str, labels: Mapping[str, str]) -> None:
         """Adds or overwrites labels of a volume. That rewrites its spec file, and so changes its `created_at`. Raises
@@ -498,19 +498,19 @@ class VolumeStore(VolumeInventory):
     def _lock(self, name: str) -> asyncio.Lock:
         return self._locks.setdefault(name, asyncio.Lock())
 
-    def _expect(self, name: str) -> None:
+    def _mark_as_expected(self, name: str) -> None:
         if is_named(name) and binds(self._spec(name)):
             self.expected.add(name)
 
     def _has_version(self, name: str) -> bool:
         return (is_named(name) and binds(self._spec(name))) or self.history.read(name) is not None
 
-    def _check_same(self, wanted: types.VolumeSpec) -> None:
+    def _check_same_options(self, wanted: types.VolumeSpec) -> None:
         """Raises FailedPrecondition if the existing volume differs from the wanted one.
 
         A host in no swarm ignores other options, as Docker does."""
         existing = self._spec(wanted.name)
-        check_same(wanted, existing, is_lenient=not self.swarm.node_id or self._accepted.has(wanted, existing))
+        check_same_options(wanted, existing, is_lenient=not self.swarm.node_id or self._accepted.has(wanted, existing))
 
     def _check_writer(self, container_id: str, spec: types.VolumeSpec) -> None:
         """Checks that the container may write to the volume.

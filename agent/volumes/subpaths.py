@@ -21,7 +21,7 @@ from agent.host.mounting import bind, unmount
 from agent.runtime.interface import BindMount, TmpfsMount
 
 type Mounts = Sequence[BindMount | TmpfsMount]
-_UNCHOSEN = (0, 0, 0o755)  # the owner, group and mode of a directory that root has just made
+_DEFAULT_OWNER_AND_MODE = (0, 0, 0o755)  # the owner, group and mode of a directory that root has just made
 
 
 @contextmanager
@@ -33,7 +33,7 @@ def pinned_subpaths(mounts: Mounts, volumes: Path, places: Path) -> Iterator[tup
     release_subpaths(places)
     try:
         yield tuple(
-            replace(mount, source=_pinned(mount.source, volumes, places / str(number)))
+            replace(mount, source=_pin_subpath(mount.source, volumes, places / str(number)))
             if isinstance(mount, BindMount) and volumes in mount.source.parent.parents
             else mount
             for number, mount in enumerate(mounts)
@@ -96,14 +96,14 @@ def fill_subpath(image: Path, target: Path, owner: tuple[int, int] | None) -> No
     from swarm.host.unpacking import EXACT, Unpacker
 
     found, top = target.stat(), image.stat()
-    if (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == _UNCHOSEN:
+    if (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == _DEFAULT_OWNER_AND_MODE:
         with suppress(OSError):  # a file server may not allow it
             os.chown(target, *(owner or (top.st_uid, top.st_gid)))
             target.chmod(stat.S_IMODE(top.st_mode))
     # `cp` would follow the links that another container puts into `target` meanwhile.
     try:
         with Unpacker(str(target), owner, EXACT) as unpacker, tarfile.open(os.devnull, "w") as describer:
-            for path in _tree(image):
+            for path in _walk_tree(image):
                 member = describer.gettarinfo(path, str(path.relative_to(image)))
                 if member is not None and not member.isdev():  # None: a socket
                     with path.open("rb") if member.isreg() else nullcontext() as content:
@@ -112,7 +112,7 @@ def fill_subpath(image: Path, target: Path, owner: tuple[int, int] | None) -> No
         raise FailedPrecondition(str(error)) from error
 
 
-def _tree(top: Path) -> Iterator[Path]:
+def _walk_tree(top: Path) -> Iterator[Path]:
     """Yields every path below `top`, each directory before its content. Follows no symbolic link."""
     for directory, directories, files in os.walk(top):
         yield from (Path(directory, name) for name in (*directories, *files))
@@ -129,7 +129,7 @@ def release_subpaths(places: Path) -> None:
         places.rmdir()
 
 
-def _pinned(source: Path, volumes: Path, place: Path) -> Path:
+def _pin_subpath(source: Path, volumes: Path, place: Path) -> Path:
     name, _, subpath = str(source.relative_to(volumes)).partition("/")
     missing = f"the volume {name} has no directory {subpath}"
     try:

@@ -28,11 +28,11 @@ PIECE_BYTES = 1 << 20
 _TEMPORARY = re.compile(r"\.(.+)\.[A-Za-z0-9]{6}", re.DOTALL)  # rsync's name for the file that it writes
 
 
-async def keep_parts(incoming: Path) -> None:
+async def keep_partial_files(incoming: Path) -> None:
     """Renames each partial file of an interrupted rsync to its final name, so that the next rsync reuses its blocks.
 
     Raises OSError and SwarmError."""
-    for part, path in await run_shielded(asyncio.to_thread(lambda: list(_parts(incoming)))):
+    for part, path in await run_shielded(asyncio.to_thread(lambda: list(_partial_files(incoming)))):
         size, old = part.lstat().st_size, _status(path)
         if old is not None and not stat.S_ISREG(old.st_mode):
             continue
@@ -61,7 +61,7 @@ async def _append_rest(old: Path, part: Path) -> None:
         await run_shielded(asyncio.to_thread(copy_piece, offset))
 
 
-def distrust(incoming: Path, complete: Path) -> None:
+def mark_unverified(incoming: Path, complete: Path) -> None:
     """Gives the received files of an unfinished copy the mtime UNVERIFIED, so that rsync checks their contents.
 
     Files that are shared with the complete copy stay as they are. Other hard links, symbolic links and special files
@@ -82,7 +82,7 @@ def remove_unverified(incoming: Path) -> None:
             os.utime(path.parent, ns=(times.st_atime_ns, times.st_mtime_ns))
 
 
-def _parts(incoming: Path) -> Iterator[tuple[Path, Path]]:
+def _partial_files(incoming: Path) -> Iterator[tuple[Path, Path]]:
     """Yields each partial file of rsync with its final name.
 
     A file of the volume may only look like a partial file. Then rsync sends both files again, which does no harm."""

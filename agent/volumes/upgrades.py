@@ -65,12 +65,12 @@ async def take_snapshots(store: VolumeStore, snapshots: Mapping[str, str], quies
     It copies most files before it enters `quiesce`, which stops all writers. Raises OSError, SwarmError."""
     for name in snapshots:
         await _prune(store, name, SNAPSHOT)
-    async with _copied(store, snapshots, quiesce, clock) as contents:
+    async with _copy_to_scratch(store, snapshots, quiesce, clock) as contents:
         for name, content in contents.items():
             await store.change(store.keep, snapshots[name], content, {SNAPSHOT: await fingerprint(content)})
 
 
-async def too_costly(store: VolumeStore, names: Collection[str], *, is_bounded: bool) -> dict[str, str]:
+async def reasons_to_skip_snapshots(store: VolumeStore, names: Collection[str], *, is_bounded: bool) -> dict[str, str]:
     """Finds the volumes whose snapshot would take too much space or time. Returns the reason for each, by volume name.
 
     Small volumes have priority, and volumes with reflinks always get a snapshot. The others must fit on the disk twice.
@@ -93,24 +93,24 @@ async def too_costly(store: VolumeStore, names: Collection[str], *, is_bounded: 
     return found
 
 
-async def take_for_application(
+async def take_application_snapshots(
     store: VolumeStore, snapshots: Mapping[str, str], quiesce: Quiesce, clock: Clock
 ) -> None:
     """Takes snapshots of an application's volumes at one instant, while the application may still serve requests.
 
     `snapshots` maps each volume to the name of its snapshot. The freeze may last at most 2 s. The earlier snapshots
     stay if the copy fails."""
-    async with _copied(store, snapshots, quiesce, clock, _WHILE_SERVING) as contents:
+    async with _copy_to_scratch(store, snapshots, quiesce, clock, _WHILE_SERVING) as contents:
         for name, content in contents.items():
             await _prune(store, name, APPLICATION)
             await store.change(store.keep, snapshots[name], content, {APPLICATION: await fingerprint(content)})
 
 
-async def keep_for_release(store: VolumeStore, volume: str, name: str, content: Path) -> None:
+async def keep_release_snapshot(store: VolumeStore, volume: str, name: str, content: Path) -> None:
     """Makes the captured `content` the volume's snapshot `name`. It replaces an earlier attempt. Raises OSError, SwarmError."""
     await durable.sync_trees(content)
     if exists(store.path(name)):
-        if not await _is_as_kept(store, name, RELEASE):
+        if not await _matches_fingerprint(store, name, RELEASE):
             raise AlreadyExists(f"the volume {name} exists already")
         await store.remove(name)
     await _prune(store, volume, RELEASE)
@@ -124,9 +124,9 @@ async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Ca
     if a snapshot was changed. Also raises OSError and other SwarmErrors."""
     for name in snapshots:
         await _prune(store, name, FAILED)
-    async with _copied(store, snapshots.values(), nullcontext, clock) as contents:
+    async with _copy_to_scratch(store, snapshots.values(), nullcontext, clock) as contents:
         touched = {name: await fingerprint(store.path(name)) for name in snapshots}
-        are_as_kept = all([await _is_as_kept(store, each, SNAPSHOT) for each in snapshots.values()])
+        are_as_kept = all([await _matches_fingerprint(store, each, SNAPSHOT) for each in snapshots.values()])
 
         def put_back() -> None:
             for name, snapshot in snapshots.items():
@@ -141,7 +141,7 @@ async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Ca
 
 
 @asynccontextmanager
-async def _copied(
+async def _copy_to_scratch(
     store: VolumeStore, names: Collection[str], quiesce: Quiesce, clock: Clock, limits: Limits = _LIMITS
 ) -> AsyncIterator[dict[str, Path]]:
     """Copies the volumes, as they are at one instant, into scratch directories. Syncs those, and yields them by volume
@@ -164,9 +164,9 @@ async def _prune(store: VolumeStore, name: str, label: str) -> None:
     aside = sorted((path.name for path in store.path(name).parent.glob(f"{name}.before-*")), reverse=True)
     labelled = [each for each in aside if each.rpartition(".")[0] == name and label in store.labels(each)]
     for old in labelled[KEPT[label] - 1 :]:
-        if await _is_as_kept(store, old, label) and not store.users(old):
+        if await _matches_fingerprint(store, old, label) and not store.users(old):
             await store.remove(old)
 
 
-async def _is_as_kept(store: VolumeStore, name: str, label: str) -> bool:
+async def _matches_fingerprint(store: VolumeStore, name: str, label: str) -> bool:
     return store.labels(name).get(label) == await fingerprint(store.path(name))

@@ -26,23 +26,23 @@ class VolumeUses:
     def record_use(self, container_id: str, name: str, *, writes: bool) -> None:
         for file in (_USED, _WRITES) if writes and self.is_standalone(container_id) else (_USED,):
             if name not in self._listed(container_id, file):
-                path = self._list(container_id, file)
+                path = self._list_file(container_id, file)
                 path.parent.mkdir(parents=True, exist_ok=True)
                 try:
                     with path.open("a") as stream:
                         stream.write(f"{name}\n")
                 finally:
-                    self._forget(container_id)
+                    self._invalidate_cache(container_id)
                 if file == _USED and self.is_standalone(container_id):  # or a prune after a power cut takes the volume
                     durable.sync(path, path.parent)
 
     def stop_writing(self, container_id: str) -> None:
         """Notes that a standalone container has exited, and writes to no volume any more."""
-        self._list(container_id, _WRITES).unlink(missing_ok=True)
+        self._list_file(container_id, _WRITES).unlink(missing_ok=True)
 
     def stop_using(self, container_id: str) -> None:
-        self._list(container_id, _USED).unlink(missing_ok=True)
-        self._forget(container_id)
+        self._list_file(container_id, _USED).unlink(missing_ok=True)
+        self._invalidate_cache(container_id)
         self.stop_writing(container_id)
 
     def used_by(self, container_id: str) -> set[str]:
@@ -65,16 +65,16 @@ class VolumeUses:
                     found.setdefault(name, []).append(container_id)
         return found
 
-    def _forget(self, container_id: str) -> None:
+    def _invalidate_cache(self, container_id: str) -> None:
         for lists in self._lists:
             lists.forget(container_id)
 
-    def _list(self, container_id: str, file: str) -> Path:
+    def _list_file(self, container_id: str, file: str) -> Path:
         return self._directories.container(container_id, self._directories.owner_of(container_id)) / file
 
     def _listed(self, container_id: str, file: str) -> set[str]:
         """The volume names in the container's list `file`. Empty if that file does not exist."""
-        return _names_in(self._list(container_id, file))
+        return _names_in(self._list_file(container_id, file))
 
 
 def _used_by(parent: Path, container_id: str) -> set[str]:

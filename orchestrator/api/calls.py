@@ -36,8 +36,8 @@ from orchestrator.api.volumes.on_nodes import NodeVolumes
 from orchestrator.core.consensus import Consensus
 from orchestrator.core.services.gate import check_transaction
 from orchestrator.core.store import Change, Snapshot, Store, StoreObject, Transactions
-from orchestrator.core.store.threads import in_thread, look_up
-from orchestrator.core.teams.sight import seen_by
+from orchestrator.core.store.threads import run_lookup, run_scan
+from orchestrator.core.teams.sight import visible_snapshot
 from orchestrator.features.delivery.releases.carrying import Carrier
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
@@ -111,10 +111,10 @@ class Calls(ControlServicer):
         If the request accepts a stale response, `show` gets the snapshot of this manager's replica. It has only
         the objects that the caller sees. `of_one`: it looks at one object and its tasks."""
         caller = current_peer()
-        run = look_up if of_one and not is_team_member(caller) else in_thread
+        run = run_lookup if of_one and not is_team_member(caller) else run_scan
 
         def scan(snapshot: Snapshot) -> ShownT:
-            return show(seen_by(snapshot, caller))
+            return show(visible_snapshot(snapshot, caller))
 
         if not request.stale:
             return await run(await self._read(), scan)
@@ -159,7 +159,7 @@ class Calls(ControlServicer):
 
     def _seen(self) -> Snapshot:
         """The objects that the caller sees, for reading."""
-        return seen_by(self.store.snapshot(), current_peer())
+        return visible_snapshot(self.store.snapshot(), current_peer())
 
     def _replayed[ObjectT: StoreObject](self, kind: type[ObjectT], request_id: str) -> tuple[ObjectT | None] | None:
         """The object that an earlier request with this id wrote. Returns None if there was no such request.

@@ -37,8 +37,8 @@ from orchestrator.core.identity.signing import new_authority, sign
 from orchestrator.core.images import catalog
 from orchestrator.core.objects import backups
 from orchestrator.core.objects.encryption import check_encryption_change
-from orchestrator.core.services.guard_warnings import console_warnings, trusted_warnings
-from orchestrator.core.services.resuming import resumed_updates
+from orchestrator.core.services.guard_warnings import console_warnings, trusted_subnet_warnings
+from orchestrator.core.services.resuming import restart_updates_after_isolation
 from orchestrator.core.services.routes import check_secrets
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.hidden import without_hidden
@@ -98,11 +98,14 @@ class ClusterCalls(Calls):
                 check_unambiguous(named)
             check_proxy_constraints(snapshot, cluster)
             cluster.meta.version = request.version
-            return [Update(unlock_key.renewed(cluster)), *resumed_updates(snapshot, cluster, self.clock.wall())]
+            return [
+                Update(unlock_key.update_unlock_key(cluster)),
+                *restart_updates_after_isolation(snapshot, cluster, self.clock.wall()),
+            ]
 
         written = await self._write(types_pb2.Cluster, request.request_id, decide)
         after = self.store.snapshot()
-        warnings += trusted_warnings(after, added)
+        warnings += trusted_subnet_warnings(after, added)
         warnings += constraint_warnings(after, old_proxy)
         if console != old_console:
             warnings += console_warnings(after, (service.spec for service in after.services.routed()))
@@ -145,7 +148,7 @@ class ClusterCalls(Calls):
             cluster = copy_of(require_cluster(snapshot))
             if cluster.ca != before.ca:
                 raise FailedPrecondition("the CA was rotated meanwhile")
-            rotation.install(snapshot, cluster, ca)
+            rotation.begin_rotation(snapshot, cluster, ca)
             return [Update(cluster)]
 
         written = require_written(await self._write(types_pb2.Cluster, request.request_id, decide))
@@ -166,7 +169,7 @@ class ClusterCalls(Calls):
                 raise FailedPrecondition(
                     "the managers are not locked, so there is no unlock key; `swarmctl swarm update --autolock=true` makes one"
                 )
-            return [Update(unlock_key.renewed(cluster, rotate=True))]
+            return [Update(unlock_key.update_unlock_key(cluster, rotate=True))]
 
         await self._write(types_pb2.Cluster, request.request_id, decide)
         return _unlock_key(self.store.snapshot())
@@ -215,7 +218,7 @@ class ClusterCalls(Calls):
         if request.images:
             async for data in archive.chunks():
                 yield control_pb2.SnapshotChunk(images=data)
-        if names := sorted({catalog.used_as(snapshot, image) for image in saving.used_images(snapshot)}):
+        if names := sorted({catalog.name_in_use(snapshot, image) for image in saving.used_images(snapshot)}):
             yield control_pb2.SnapshotChunk(own_images=names, left_out=archive.left_out)
 
 

@@ -161,7 +161,7 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
             if request.brief:
                 return control_pb2.GetNetworkResponse(network=network)
             response = control_pb2.GetNetworkResponse(network=network, tasks=lists.tasks_on(snapshot, network))
-            if seconds := networks.time_to_leave(snapshot, network):
+            if seconds := networks.seconds_until_removable(snapshot, network):
                 response.leave_timeout.CopyFrom(duration(seconds))
             return response
 
@@ -351,5 +351,5 @@ class ControlService(AgeKeyCalls, ClusterCalls, ImageCalls, PluginCalls, ImageUp
 
 
 def _restored(snapshot: Snapshot, report: control_pb2.ReportRestoreRequest) -> list[Change]:
-    rewound = backups.rewound(snapshot, report.volume, report.rewind) if report.HasField("rewind") else []
+    rewound = backups.record_rewind(snapshot, report.volume, report.rewind) if report.HasField("rewind") else []
     return [*give_volumes(snapshot, report.node_id, [report.volume]), *rewound]

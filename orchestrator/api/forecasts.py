@@ -19,9 +19,9 @@ from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot, Update, copy_of
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.teams.sight import Sight, seen_by
+from orchestrator.core.teams.sight import Sight, visible_snapshot
 from orchestrator.core.volumes.refusals import why_not_remove
-from orchestrator.features.forecast.report import Scenario, forecast, loss_of, reboot_of, summary
+from orchestrator.features.forecast.report import Scenario, forecast, loss_scenario, reboot_scenario, summary
 
 EACH = "each"
 MAX_WORK = 200_000  # see `_work`; 1000 take about 0.2 s
@@ -41,7 +41,9 @@ class Forecasts:
         """The forecasts for a request. Raises NotFound, InvalidArgument, FailedPrecondition. `now` is the wall-clock time."""
         if request.brief and (len(snapshot.nodes) < 2 or _work(snapshot) > MAX_BRIEF_WORK):
             return ForecastResponse()
-        services = [each for each in seen_by(snapshot, caller).services if _is_reported(snapshot, each, request)]
+        services = [
+            each for each in visible_snapshot(snapshot, caller).services if _is_reported(snapshot, each, request)
+        ]
         services.sort(key=lambda each: each.spec.name)
         self._kept = {key: kept for key, kept in self._kept.items() if 0 <= now - kept[0] < KEPT_FOR}
         key = (request.stack, caller.teams if is_team_member(caller) else None, *(each.id for each in services))
@@ -91,7 +93,7 @@ def scenarios(snapshot: Snapshot, request: ForecastRequest, consensus: Consensus
         drained.spec.availability = types.AVAILABILITY_DRAIN
         return [Scenario([node], [Update(drained)])]
     if request.reboot:
-        return [reboot_of(find_node(snapshot, request.reboot), consensus, now)]
+        return [reboot_scenario(find_node(snapshot, request.reboot), consensus, now)]
     if request.remove:
         node = find_node(snapshot, request.remove, to_remove=True)
         refusal = "" if request.force else why_not_remove(snapshot, node)
@@ -104,11 +106,11 @@ def scenarios(snapshot: Snapshot, request: ForecastRequest, consensus: Consensus
                 labelled[key, value].append(node)
         named = (_nodes(snapshot, reference, labelled) for reference in dict.fromkeys(request.without))
         nodes = {node.id: node for some in named for node in some}
-        return [loss_of(list(nodes.values()), consensus, now)]
+        return [loss_scenario(list(nodes.values()), consensus, now)]
     if _work(snapshot) > MAX_WORK:
         raise FailedPrecondition("this swarm is too large for a forecast of each node; name a node or a label")
     alive = [node for node in snapshot.nodes if node.status.state != types.NODE_STATE_DOWN]
-    return [loss_of([node], consensus, now) for node in sorted(alive, key=node_name)]
+    return [loss_scenario([node], consensus, now) for node in sorted(alive, key=node_name)]
 
 
 def _nodes(

@@ -20,7 +20,7 @@ from orchestrator.api.views import members
 from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.controllers.service_view import ServiceState
-from orchestrator.core.controllers.stall_reason import reason_of
+from orchestrator.core.controllers.stall_reason import task_stall_reason
 from orchestrator.core.queries.closed_ports import show_route_problem
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.store import Snapshot
@@ -239,7 +239,7 @@ def names_of(
     if revision is not None:
         names.image = revision.spec.task.container.image
     if not is_ended(task):
-        names.node_problem, names.held_up = _problem_of(node), reason_of(snapshot, task, now)
+        names.node_problem, names.held_up = _problem_of(node), task_stall_reason(snapshot, task, now)
     return names
 
 

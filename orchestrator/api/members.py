@@ -27,7 +27,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 from orchestrator.api import generic
 from orchestrator.core.objects import plain
 from orchestrator.core.queries.lookup import find
-from orchestrator.core.services.quotas import foreseen_obstacles
+from orchestrator.core.services.quotas import predict_quota_obstacles
 from orchestrator.core.store import Kind, Remove, Store, kinds
 from orchestrator.core.teams.admission import (
     check_policy,
@@ -40,7 +40,7 @@ from orchestrator.core.teams.admission import (
 from orchestrator.core.teams.builds import check_source, check_tag
 from orchestrator.core.teams.images import image_rights
 from orchestrator.core.teams.obstacles import refusal
-from orchestrator.core.teams.sight import seen_by
+from orchestrator.core.teams.sight import visible_snapshot
 from orchestrator.stacks.messages import from_contents, size_problem
 from orchestrator.stacks.model import CurrentObjects
 
@@ -80,7 +80,7 @@ class _Request:
 
         The beginning of an id may mean another object in the whole state."""
         try:
-            found = find(seen_by(self._snapshot, self.caller), kind, request.reference)
+            found = find(visible_snapshot(self._snapshot, self.caller), kind, request.reference)
         except NotFound:
             if isinstance(request, control.RemoveRequest) and self.store.written_by(request.request_id) is not None:
                 return  # the first attempt has removed it
@@ -94,7 +94,7 @@ class _Request:
     def service(self, spec: ServiceSpec) -> None:
         team = owning_team(self._snapshot, self._teams, "service", spec.name)
         if found := list(spec_obstacles(self._snapshot, team, kinds.SERVICE, _with_routes(spec))):
-            raise refusal(team, [*found, *foreseen_obstacles(self._snapshot, team, [spec])])
+            raise refusal(team, [*found, *predict_quota_obstacles(self._snapshot, team, [spec])])
 
     def create_service(self, request: control.CreateServiceRequest) -> None:
         team = owning_team(self._snapshot, self._teams, "service", request.spec.name)
@@ -120,7 +120,7 @@ class _Request:
         self.reference(request, generic.called("RemoveObject", request.kind))
 
     def check_stack(self, request: control.CheckStackRequest) -> None:
-        seen = seen_by(self._snapshot, self.caller)
+        seen = visible_snapshot(self._snapshot, self.caller)
         request.removed[:] = [id_ for id_ in request.removed if id_ in seen.services or id_ in seen.networks]
         specs: list[tuple[Kind[Any], Any]] = [
             *((generic.file_kind(file.kind), file.spec) for file in request.files),
@@ -135,7 +135,7 @@ class _Request:
                 files = [(generic.file_kind(file.kind), file.spec.name, file.size) for file in request.files]
                 gone = [Remove(kinds.SERVICE, id_) for id_ in set(request.removed) if id_ in seen.services]
                 raise refusal(
-                    team, [*found, *foreseen_obstacles(seen.with_changes(gone), team, request.services, files)]
+                    team, [*found, *predict_quota_obstacles(seen.with_changes(gone), team, request.services, files)]
                 )
         for kind, spec in specs:
             check_spec(self._snapshot, self._teams, kind, spec)
@@ -154,11 +154,11 @@ class _Request:
             *((kinds.CONFIG, spec) for spec in stack.configs),
             *((kinds.SERVICE, _with_routes(spec)) for spec in stack.services),
         ]
-        seen = seen_by(self._snapshot, self.caller)
+        seen = visible_snapshot(self._snapshot, self.caller)
         team, found = stack_obstacles(self._snapshot, self._teams, request.name, specs)
         if found:
             files = [(kind, spec.name, len(spec.data)) for kind, spec in specs if kind in (kinds.SECRET, kinds.CONFIG)]
-            raise refusal(team, [*found, *foreseen_obstacles(seen, team, stack.services, files)])
+            raise refusal(team, [*found, *predict_quota_obstacles(seen, team, stack.services, files)])
         self._teams = frozenset({owning_team(self._snapshot, self._teams, "stack", request.name).name})
         check_policy(self._snapshot, team, request.name, request.policy)
         for each in request.contents.external:  # the plan would say whether it exists

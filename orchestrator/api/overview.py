@@ -44,15 +44,15 @@ from orchestrator.core.identity.monitoring import set_monitoring, task_token
 from orchestrator.core.queries.lookup import find, find_node, find_service
 from orchestrator.core.services.quotas import team_usage
 from orchestrator.core.store import Snapshot, Store, Transactions, kinds
-from orchestrator.core.store.threads import in_thread
-from orchestrator.core.teams.sight import Sight, seen_by, seen_service_ids
+from orchestrator.core.store.threads import run_scan
+from orchestrator.core.teams.sight import Sight, visible_service_ids, visible_snapshot
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.leaderless import missing_tasks
 from orchestrator.features.findings.cluster.managers import voters
 from orchestrator.features.findings.finding import STEP
 from orchestrator.features.findings.observer import Observer
 from orchestrator.features.findings.storage.backups import backup_ages
-from orchestrator.features.findings.teams import seen_findings
+from orchestrator.features.findings.teams import visible_findings
 from orchestrator.features.forecast.maintenance import maintenance_of
 from orchestrator.features.notifications.notifier import Notifier
 
@@ -108,7 +108,7 @@ class OverviewService(OverviewServicer):
         if not observed.consensus.leader_id:
             observed = replace(observed, answers=await ask_what_runs(snapshot, self.agent_channel))
         now = self.clock.wall()
-        status = await in_thread(snapshot, partial(status_of, observed=observed, now=now, caller=current_peer()))
+        status = await run_scan(snapshot, partial(status_of, observed=observed, now=now, caller=current_peer()))
         self.observer.dates.stamp(status.findings, now)
         return status
 
@@ -124,14 +124,14 @@ class OverviewService(OverviewServicer):
         snapshot = await self._read()
         node, consensus, now = find_node(snapshot, request.reference), self.consensus.status(), self.clock.wall()
         if request.only_data:
-            return overview_pb2.Maintenance(only_here=await in_thread(snapshot, partial(only_here, node=node)))
-        found = await in_thread(snapshot, lambda state: maintenance_of(state, node, consensus, now))
-        found.losses.extend(await in_thread(snapshot, lambda state: list(removal_warnings(state, node))))
+            return overview_pb2.Maintenance(only_here=await run_scan(snapshot, partial(only_here, node=node)))
+        found = await run_scan(snapshot, lambda state: maintenance_of(state, node, consensus, now))
+        found.losses.extend(await run_scan(snapshot, lambda state: list(removal_warnings(state, node))))
         return found
 
     async def GetTraffic(self, request: traffic_pb2.TrafficRequest, context: Context) -> traffic_pb2.Traffic:
         snapshot = self.store.snapshot()
-        if (wanted := seen_service_ids(snapshot, current_peer(), request.service_ids)) is None:
+        if (wanted := visible_service_ids(snapshot, current_peer(), request.service_ids)) is None:
             return traffic_pb2.Traffic()
         return await read_traffic(snapshot, self.agent_channel, request.seconds, wanted)
 
@@ -144,16 +144,16 @@ class OverviewService(OverviewServicer):
                 raise PermissionDenied("members of teams cannot see what a whole node uses; ask an administrator")
             node = find_node(snapshot, request.node)
             return await read_node_usage(node, self._agents, request.seconds, self.clock.wall())
-        service = find_service(seen_by(snapshot, current_peer()), request.service_id)
+        service = find_service(visible_snapshot(snapshot, current_peer()), request.service_id)
         return await read_usage(snapshot, self._agents, service, request.seconds, self.clock.wall())
 
     async def ListTeamUsage(
         self, request: teams_pb2.ListTeamUsageRequest, context: Context
     ) -> teams_pb2.ListTeamUsageResponse:
-        seen = seen_by(await self._read(), current_peer())
+        seen = visible_snapshot(await self._read(), current_peer())
         named = [find(seen, kinds.TEAM, reference) for reference in request.references]
         teams = named or sorted(seen.teams, key=lambda team: team.spec.name)
-        usages = await in_thread(seen, lambda state: [team_usage(state, team.spec) for team in teams])
+        usages = await run_scan(seen, lambda state: [team_usage(state, team.spec) for team in teams])
         return teams_pb2.ListTeamUsageResponse(teams=usages)
 
     async def GetDashboard(
@@ -182,7 +182,7 @@ class OverviewService(OverviewServicer):
         self, request: overview_pb2.ExplainServiceRequest, context: Context
     ) -> overview_pb2.ExplainServiceResponse:
         snapshot = await self._read()
-        service = find_service(seen_by(snapshot, current_peer()), request.reference)
+        service = find_service(visible_snapshot(snapshot, current_peer()), request.reference)
         return explain_service(snapshot, service.id, self.clock.wall())
 
     async def ListEvents(
@@ -285,7 +285,7 @@ def status_of(
     snapshot: Snapshot, observed: Observed, now: float, caller: Peer = LOCAL_PEER
 ) -> overview_pb2.GetStatusResponse:
     """The swarm's status as the caller may see it. `now` is the wall-clock time."""
-    services = [service for service in seen_by(snapshot, caller).services if not service.removing]
+    services = [service for service in visible_snapshot(snapshot, caller).services if not service.removing]
     status = overview_pb2.GetStatusResponse(
         leader=snapshot.nodes.name_of(observed.consensus.leader_id),
         managers=len(voters(observed.consensus)),
@@ -302,5 +302,7 @@ def status_of(
                 status.running_tasks += counts.of(service).running - missing[service.id]
         status.encryption.CopyFrom(views.encryption(snapshot))
         status.backups.extend(each for each in backup_ages(snapshot, now) if sight.sees("stack", each.name))
-    status.findings.extend(seen_findings(snapshot, all_findings(snapshot, observed, now), caller, now)[:MAX_FINDINGS])
+    status.findings.extend(
+        visible_findings(snapshot, all_findings(snapshot, observed, now), caller, now)[:MAX_FINDINGS]
+    )
     return status

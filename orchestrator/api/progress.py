@@ -9,12 +9,12 @@ from swarm.v1.stacks_pb2 import RELEASE_STATE_SUPERSEDED
 from swarm.v1.traffic_pb2 import Traffic
 
 from orchestrator.api.listing import fitting
-from orchestrator.core.controllers.own_progress import measure_own
+from orchestrator.core.controllers.own_progress import measure_own_change
 from orchestrator.core.controllers.progress import RolloutProgress, TaskCounts, measure, measure_canary
 from orchestrator.core.controllers.user_waits import find_task_awaiting_user
 from orchestrator.core.queries.closed_ports import show_route_problem
 from orchestrator.core.queries.lookup import name_of_task
-from orchestrator.core.services.edits import change_at, change_by
+from orchestrator.core.services.edits import change_of_command, change_of_release
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.storage.waits import explain_wait
@@ -40,13 +40,15 @@ def watched_progress(
         return measure_canary(snapshot, service, now)
     before = request.before if request.HasField("before") else service.update_status
     if request.version:
-        return measure_own(snapshot, change_at(service, request.version, request.revision_id), before, now)
+        return measure_own_change(
+            snapshot, change_of_command(service, request.version, request.revision_id), before, now
+        )
     release = snapshot.releases.numbered(service.spec.labels.get(STACK_LABEL, ""), request.release)
     if release is None:
         return measure(snapshot, service, before, now)
     if release.state == RELEASE_STATE_SUPERSEDED:
         return RolloutProgress(control_pb2.OUTCOME_OVERTAKEN, release.error)
-    return measure_own(snapshot, change_by(snapshot, release, service), before, now)
+    return measure_own_change(snapshot, change_of_release(snapshot, release, service), before, now)
 
 
 def needed_of_user(

@@ -11,11 +11,11 @@ from swarm.specs.https.routes import default_port, route_name
 from swarm.v1.control_pb2 import ListRequest, ListRoutesResponse, RouteSummary
 
 from orchestrator.api.listing import Predicate, matching, ordered_page
-from orchestrator.core.queries.clone_guards import as_served
+from orchestrator.core.queries.clone_guards import spec_with_served_routes
 from orchestrator.core.store import Snapshot
-from orchestrator.core.teams.sight import seen_routed
+from orchestrator.core.teams.sight import visible_routed_services
 from orchestrator.features.https.state import CertificateState, certificate_state
-from orchestrator.features.https.upkeep import deciding_routes
+from orchestrator.features.https.upkeep import certificate_routes
 
 _FILTERS: Mapping[str, Predicate[RouteSummary]] = {
     "name": lambda summary, value: summary.name.startswith(value),
@@ -32,11 +32,11 @@ def list_routes(snapshot: Snapshot, request: ListRequest, caller: Peer, now: flo
             service_name=service.spec.name,
             port=0 if route.redirect or is_closed(route) else route.port or default_port(service.spec),
         )
-        for service in seen_routed(snapshot, caller)
-        for route in as_served(snapshot, service.spec).routes
+        for service in visible_routed_services(snapshot, caller)
+        for route in spec_with_served_routes(snapshot, service.spec).routes
     )
     found = sorted(matching(routes, request.filters, _FILTERS), key=_key)
-    choosing = deciding_routes(snapshot)
+    choosing = certificate_routes(snapshot)
 
     @cache
     def state_of(domain: str) -> CertificateState:

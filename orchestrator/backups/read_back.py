@@ -25,7 +25,7 @@ from orchestrator.backups.jobs import PERIOD, BackupJob, run_jobs
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.core.volumes.backups import read_back
 from orchestrator.core.volumes.backups.read_back import PARTS, progress_of
-from orchestrator.core.volumes.backups.schedule import RETRY, Subject, repository_of, subjects
+from orchestrator.core.volumes.backups.schedule import RETRY, Subject, backup_subjects, repository_of
 from orchestrator.core.volumes.backups.spared import count_part
 
 log = logging.getLogger(__name__)
@@ -74,11 +74,11 @@ class BackupReader:
             changed, now = copy_of(current), self.clock.wall()
             progress = read_back_of(current.backup, before.target)  # a backup may have changed it meanwhile
             if damage is None:
-                after = read_back.after_failure(progress, problem, now)
+                after = read_back.progress_after_failure(progress, problem, now)
             else:
-                after = read_back.after_result(progress, damage, read_back.interval_of(snapshot.cluster), now)
+                after = read_back.progress_after_result(progress, damage, read_back.interval_of(snapshot.cluster), now)
                 count_part(after, before)
-            read_back.record(changed.backup, after)
+            read_back.store_progress(changed.backup, after)
             return [Update(changed)]
 
         try:
@@ -98,14 +98,16 @@ class BackupReader:
 
 
 def _is_wanted(snapshot: Snapshot, subject: Subject) -> bool:
-    targets = (each.spec.backups.target for each in subjects(snapshot) if each.id == subject.id)
+    targets = (each.spec.backups.target for each in backup_subjects(snapshot) if each.id == subject.id)
     return bool(read_back.interval_of(snapshot.cluster)) and subject.spec.backups.target in targets
 
 
 def due_subjects(snapshot: Snapshot, now: float, leading_for: float) -> list[Subject]:
     """The one that has waited longest comes first. `leading_for` is the age of this leadership in seconds."""
     interval = read_back.interval_of(snapshot.cluster)
-    due = (each for each in subjects(snapshot) if interval and read_back.is_due(progress_of(each), interval, now))
+    due = (
+        each for each in backup_subjects(snapshot) if interval and read_back.is_due(progress_of(each), interval, now)
+    )
     able = (each for each in due if read_back.can_read(snapshot, each) and leading_for >= _delay(each, interval))
     return sorted(able, key=lambda each: seconds_of(progress_of(each).attempted_at))
 

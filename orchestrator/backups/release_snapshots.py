@@ -23,10 +23,10 @@ from orchestrator.core.objects.snapshots import are_snapshots_due, plan_snapshot
 from orchestrator.core.store import Snapshot, copy_of, kinds
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.store.threads import in_thread
+from orchestrator.core.store.threads import run_scan
 from orchestrator.features.delivery.clones.keeping import Nodes
 from orchestrator.features.delivery.releases.carrying import Carrier
-from orchestrator.features.delivery.releases.history import Commits, end, saved
+from orchestrator.features.delivery.releases.history import Commits, changes_to_save, end
 
 
 @dataclass
@@ -57,7 +57,7 @@ class ReleaseSnapshots:
     async def _take(self, release: Release) -> tuple[list[str], list[str]]:
         """Returns lines for the release, and warnings."""
         snapshot = self.carrier.store.snapshot()
-        requests, warnings = await in_thread(snapshot, partial(plan_snapshots, release=release))
+        requests, warnings = await run_scan(snapshot, partial(plan_snapshots, release=release))
         if not requests:
             return ["  No local volume has data"], warnings
         barrier = asyncio.Barrier(len(requests))
@@ -106,7 +106,7 @@ class ReleaseSnapshots:
                 )
                 failure = DeadlineExceeded(f"nothing was changed, because a snapshot failed: {error};\n  {advice}")
                 end(changed, RELEASE_STATE_FAILED, failure)
-            return [saved(stored, changed)]
+            return [changes_to_save(stored, changed)]
 
         with acting_for(release.actor):
             await self.carrier.write(record)

@@ -35,15 +35,15 @@ from orchestrator.core.volumes.backups.schedule import (
     Subject,
     due_at,
     is_state_outdated,
-    obstacle,
+    protected_backups,
     repository,
     repository_of,
     secret_id,
-    spared,
+    why_backup_cannot_start,
 )
-from orchestrator.core.volumes.backups.sets import DueSet, due_sets, groups
+from orchestrator.core.volumes.backups.sets import DueSet, backup_groups, due_sets
 from orchestrator.core.volumes.backups.spared import record_backup
-from orchestrator.core.volumes.contents import awaited_node, has_unknown_backups, not_given
+from orchestrator.core.volumes.contents import awaited_node, has_unknown_backups, nodes_never_given_volume
 
 log = logging.getLogger(__name__)
 
@@ -78,7 +78,11 @@ class ScheduledBackups:
             ids = [id_ for each in due.volumes for id_ in (each.id, each.home.node_id)]
             yield BackupJob(ids, partial(self._back_up_volumes, snapshot, due))
         cluster = snapshot.cluster or Cluster()
-        if cluster.spec.backups.target and due_at(snapshot, cluster) <= now and not obstacle(snapshot, cluster):
+        if (
+            cluster.spec.backups.target
+            and due_at(snapshot, cluster) <= now
+            and not why_backup_cannot_start(snapshot, cluster)
+        ):
             yield BackupJob([cluster.id], partial(self._back_up_state, snapshot, cluster))
 
     async def _back_up_volumes(self, snapshot: Snapshot, due: DueSet) -> None:
@@ -172,7 +176,10 @@ class ScheduledBackups:
 
     async def _latest(self, snapshot: Snapshot, volume: Volume) -> Backup | None:
         """The latest backup in the repository, as the volume's node or else another one sees it. None if it sees none."""
-        nodes, others = snapshot.nodes, not_given(snapshot, volume.spec.name)  # the node gets the repository's secret
+        nodes, others = (
+            snapshot.nodes,
+            nodes_never_given_volume(snapshot, volume.spec.name),
+        )  # the node gets the repository's secret
         given = (each for each in nodes.with_volume(volume.spec.name) if each.id not in others)
         able = (nodes.get(volume.home.node_id), *given, *nodes.managers(), *nodes)
         node = next((each for each in able if each is not None and each.status.state == NODE_STATE_READY), None)
@@ -234,8 +241,8 @@ def _spared_sets(snapshot: Snapshot, volume: Volume) -> list[BackupSet]:
     """The sets of backups that any volume of this one's group spares.
 
     If one volume of a set spares its backup, all do. So the whole stack can return to that moment."""
-    group = next((each for _, each in groups(snapshot) if any(other.id == volume.id for other in each)), [])
-    return [label for each in group for label in spared(each.backup, each.spec.backups.target)]
+    group = next((each for _, each in backup_groups(snapshot) if any(other.id == volume.id for other in each)), [])
+    return [label for each in group for label in protected_backups(each.backup, each.spec.backups.target)]
 
 
 def _record_set(status: BackupStatus, attempt: SetAttempt, plan: BackupPlan, spared_sets: Sequence[BackupSet]) -> None:

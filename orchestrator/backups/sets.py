@@ -18,11 +18,11 @@ from swarm.v1.types_pb2 import BackupSet, Node, Volume
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.store.threads import in_thread
+from orchestrator.core.store.threads import run_scan
 from orchestrator.core.volumes.backups.dates import next_date
 from orchestrator.core.volumes.backups.schedule import repository_of
 from orchestrator.core.volumes.backups.sets import DueSet
-from orchestrator.features.delivery.releases.contents import captured, drift, stack_of
+from orchestrator.features.delivery.releases.contents import capture_stack, drift, stack_of
 from orchestrator.stacks.states import has_ever_served
 
 
@@ -88,7 +88,7 @@ class BackupSets:
             async with labelling:  # no node freezes before the label is there
                 if not label.HasField("at"):
                     label.CopyFrom(
-                        await in_thread(self.store.snapshot(), partial(_label, due=due, now=self.clock.wall()))
+                        await run_scan(self.store.snapshot(), partial(_label, due=due, now=self.clock.wall()))
                     )
             return BackUpTogetherRequest(set=label)
 
@@ -123,7 +123,7 @@ def _label(snapshot: Snapshot, due: DueSet, now: float) -> BackupSet:
     label.volumes.extend(each.spec.name for each in due.volumes)
     if ran := list(filter(has_ever_served, snapshot.releases.of_stack(due.stack))):
         label.release, label.release_id = ran[-1].number, ran[-1].id
-        label.has_drift = any(drift(stack_of(snapshot, ran[-1]), captured(snapshot, due.stack)))
+        label.has_drift = any(drift(stack_of(snapshot, ran[-1]), capture_stack(snapshot, due.stack)))
     return label
 
 

@@ -17,14 +17,20 @@ from swarm.concurrency.keyed_tasks import KeyedTasks
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.api.dashboards.prometheus import Ask, QueryRefused
-from orchestrator.core.controllers.alert_judging import Evidence, began_at, judge_by_alerts, sampled_tasks, with_verdict
+from orchestrator.core.controllers.alert_judging import (
+    Evidence,
+    change_started_at,
+    judge_by_alerts,
+    sampled_tasks,
+    with_verdict,
+)
 from orchestrator.core.queries.expressions import scope_of
 from orchestrator.core.services.alert_watch import (
     FIGURES_TIMEOUT,
     NO_ANSWER,
     Condition,
     awaited_conditions,
-    is_on_trial,
+    lacks_alert_verdict,
     watch_of,
 )
 from orchestrator.core.store import Snapshot, Store, Transactions, Update, kinds
@@ -45,7 +51,7 @@ class AlertJudge:
     _silent_since: dict[str, float] = field(default_factory=dict)  # when Prometheus stopped answering, by service id
 
     async def run(self) -> None:
-        rounds = Rounds(self.store, [kinds.SERVICE], is_on_trial, INTERVAL)
+        rounds = Rounds(self.store, [kinds.SERVICE], lacks_alert_verdict, INTERVAL)
         async with asyncio.TaskGroup() as group:
             looks = KeyedTasks(group)
             while True:
@@ -78,7 +84,7 @@ class AlertJudge:
             return None
         try:
             evaluator = Evaluator(self.find_prometheus(snapshot), scope_of(snapshot, service))
-            evidence = [await _read_evidence(evaluator, each, began_at(service), now) for each in conditions]
+            evidence = [await _read_evidence(evaluator, each, change_started_at(service), now) for each in conditions]
             task_ids = [task.id for task in sampled_tasks(snapshot, service)]
             longest = max(each.duration for each in conditions)
             scraped = await evaluator.read_second_scrapes(task_ids, longest, now) if task_ids else {}

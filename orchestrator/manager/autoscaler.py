@@ -19,7 +19,7 @@ from orchestrator.api.nodes.inside import asked_usage
 from orchestrator.api.nodes.reads import AgentReader
 from orchestrator.api.traffic import read_traffic
 from orchestrator.core.controllers import scaling
-from orchestrator.core.controllers.scaling import INTERVAL, REQUEST_WINDOW, Load, Total, Wish
+from orchestrator.core.controllers.scaling import INTERVAL, REQUEST_WINDOW, ExpressionValue, Load, ReplicaRecommendation
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, kinds
 from orchestrator.core.store.rounds import Rounds
 
@@ -34,12 +34,12 @@ class Autoscaler:
     transactions: Transactions
     agents: AgentReader
     clock: Clock
-    total_of: Callable[[Service], Total | None] = lambda service: None
+    total_of: Callable[[Service], ExpressionValue | None] = lambda service: None
 
     async def run(self) -> None:
         """Measures the load of services and scales them, until cancelled."""
         counters: dict[str, TaskUsage] = {}  # by task id
-        wishes: dict[str, list[Wish]] = {}  # by service id
+        wishes: dict[str, list[ReplicaRecommendation]] = {}  # by service id
         held: set[str] = set()
         rounds = Rounds(self.store, [kinds.SERVICE], lambda service: is_autoscaled(service.spec), INTERVAL)
         while True:
@@ -56,8 +56,8 @@ class Autoscaler:
             wishes = {each.id: wishes.get(each.id, []) for each in services}
             for service in services:
                 load = _load(service, cpus, counted, self.total_of(service))
-                wish = scaling.wish_of(snapshot, service, load, self.clock.wall(), self.clock.monotonic())
-                wishes[service.id] = scaling.remembered(service, wishes[service.id], wish)
+                wish = scaling.recommend_replicas(snapshot, service, load, self.clock.wall(), self.clock.monotonic())
+                wishes[service.id] = scaling.recent_recommendations(service, wishes[service.id], wish)
                 await self._commit(service, scaling.rescale(service, wishes[service.id]))
             del snapshot  # the next round may be far off
 
@@ -67,7 +67,7 @@ class Autoscaler:
         for service in snapshot.services:
             changes = scaling.make_room(snapshot, service)
             await self._commit(service, changes)
-            if changes or (service.id in before and scaling.released_with(snapshot, service)):
+            if changes or (service.id in before and scaling.services_in_same_rollout(snapshot, service)):
                 held.add(service.id)
         return held
 
@@ -94,7 +94,7 @@ class Autoscaler:
         return await read_traffic(snapshot, self.agents.channel, REQUEST_WINDOW, ids) if ids else Traffic()
 
 
-def _load(service: Service, cpus: dict[str, float], counted: Traffic, total: Total | None) -> Load:
+def _load(service: Service, cpus: dict[str, float], counted: Traffic, total: ExpressionValue | None) -> Load:
     """The CPU usage and the request rates of a service's tasks.
 
     Only the responses of tasks count, so clients that a guard refuses add no replicas."""

@@ -28,25 +28,25 @@ from orchestrator.core.controllers.judging import (
     INTERVAL,
     Trial,
     Windows,
-    failures,
+    failure_reasons,
     is_judged,
-    neighbours,
+    nodes_of_other_services,
     trial_of,
-    verdicts,
+    verdict_changes,
 )
 from orchestrator.core.controllers.recovery import serving_nodes
 from orchestrator.core.controllers.site_judging import (
     RECENT,
     judge_by_site,
-    may_need_look,
+    may_need_traffic_check,
     sites_of,
-    windows_for,
+    traffic_windows_for,
 )
-from orchestrator.core.queries.stacks import services_beside
+from orchestrator.core.queries.stacks import services_in_same_stack
 from orchestrator.core.queries.update_status import is_rollback
 from orchestrator.core.services.site_watch import watch_ends_at, watch_of
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, kinds
-from orchestrator.core.store.rounds import until_any
+from orchestrator.core.store.rounds import wait_for_work
 
 log = logging.getLogger(__name__)
 
@@ -68,7 +68,7 @@ class SiteLook:
 
 
 def _may_need_judge(service: Service) -> bool:
-    return is_judged(service) or may_need_look(service)
+    return is_judged(service) or may_need_traffic_check(service)
 
 
 @dataclass(eq=False)
@@ -83,7 +83,7 @@ class Judge:
     async def run(self) -> None:
         """Judges new tasks and updates when that is due, until cancelled."""
         while True:
-            await until_any(self.store, [kinds.SERVICE], _may_need_judge)
+            await wait_for_work(self.store, [kinds.SERVICE], _may_need_judge)
             snapshot, now = self.store.snapshot(), self.clock.wall()
             services = list(filter(_may_need_judge, snapshot.services))
             self._looks = {each.id: self._looks.get(each.id, Look()) for each in services}
@@ -106,10 +106,10 @@ class Judge:
         read = partial(read_traffic, self.store.snapshot(), self.agent_channel, service_ids=[routed_id])
         reads = map(read, astuple(trial.windows))
         traffic = Windows(*(each.services[routed_id] for each in await asyncio.gather(*reads)))
-        if failures(trial, traffic):
-            nodes = neighbours(self.store.snapshot(), trial, self.clock.wall())
+        if failure_reasons(trial, traffic):
+            nodes = nodes_of_other_services(self.store.snapshot(), trial, self.clock.wall())
             trial = replace(trial, is_disturbed=await self._any_is_silent(nodes, routed_id))
-        await self._commit(verdicts(self.store.snapshot(), trial, traffic))
+        await self._commit(verdict_changes(self.store.snapshot(), trial, traffic))
 
     def _due_by_stack(self, services: Sequence[Service], now: float) -> Iterable[list[Service]]:
         """The services of each stack in which any is due. They share one look at the stack's sites."""
@@ -125,7 +125,7 @@ class Judge:
     async def _look_at_sites(self, snapshot: Snapshot, services: Sequence[Service]) -> None:
         for service in services:
             self._site_looks[service.id] = SiteLook(self.clock.monotonic(), _stage_of(service, self.clock.wall()))
-        if not (windows := sorted({window for each in services for window in windows_for(snapshot, each)})):
+        if not (windows := sorted({window for each in services for window in traffic_windows_for(snapshot, each)})):
             return
         site_ids = [each.id for each in sites_of(snapshot, services[0])]
         read = partial(read_traffic, snapshot, self.agent_channel, service_ids=site_ids)
@@ -138,7 +138,7 @@ class Judge:
 
         judged = judge()
         if any(each.site_watch.verdict.failure for each in judged):
-            nodes = serving_nodes(snapshot, services_beside(snapshot, services[0]))
+            nodes = serving_nodes(snapshot, services_in_same_stack(snapshot, services[0]))
             if await self._any_is_silent(nodes, site_ids[0]):
                 return
             judged = judge()  # the store may have changed meanwhile

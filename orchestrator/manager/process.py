@@ -89,7 +89,7 @@ from orchestrator.core.raft.config import CompactionPolicy, Timings
 from orchestrator.core.store import Store, Transactions, collector, levels
 from orchestrator.core.store.events import leader_event
 from orchestrator.core.store.faults import Faults
-from orchestrator.core.teams.sight import hides
+from orchestrator.core.teams.sight import is_hidden_from
 from orchestrator.features.delivery.clones.keeping import CloneKeeper
 from orchestrator.features.delivery.requests.approval import conclude
 from orchestrator.features.delivery.requests.keeping import keep_requests
@@ -344,7 +344,7 @@ class Manager:
             resolve=self._images.resolve,
             agent_channel=channels.to_agent,
             agent_sessions=self._reads.ask,
-            until_served=partial(until_served, self.store, self._dispatcher.hub.until_applied),
+            until_served=partial(until_served, self.store, self._dispatcher.hub.wait_for_watermark),
             clock=self._clock,
             ids=id_source(),
             rng=self._rng,
@@ -364,7 +364,7 @@ class Manager:
 
         cluster = RpcServer(
             audit=self._audit.add,
-            hides=lambda peer, name: hides(self.store.snapshot(), peer, name),
+            hides=lambda peer, name: is_hidden_from(self.store.snapshot(), peer, name),
             is_proxy_node=is_proxy_node,
             is_revoked=callers.is_revoked,
             waits_for=lambda peer: peer.is_user,  # they upload images; nodes transfer nothing to managers

@@ -21,13 +21,13 @@ from swarm.v1.types_pb2 import Alert, Service
 
 from orchestrator.api.dashboards.prometheus import Ask, QueryRefused
 from orchestrator.core.controllers.firing import firing_since
-from orchestrator.core.controllers.scaling import Total
+from orchestrator.core.controllers.scaling import ExpressionValue
 from orchestrator.core.queries.expressions import active_alerts, has_monitoring, scope_of
 from orchestrator.core.queries.scraping import labelled_services, scraped_tasks
 from orchestrator.core.store import Snapshot, Store, kinds
 from orchestrator.core.store.rounds import Rounds
 from orchestrator.features.findings.finding import Reading, ReadingKey, Trouble
-from orchestrator.features.findings.workloads.alerts import AUTOSCALING, SLOW, keys_of, kind_of, last_reading
+from orchestrator.features.findings.workloads.alerts import AUTOSCALING, SLOW, kind_of, last_reading, reading_keys_of
 from orchestrator.prometheus.expressions import Evaluator, missing_metrics
 
 MAX_AGE = 2.0 * SCRAPE_INTERVAL  # seconds for which a total counts
@@ -40,9 +40,11 @@ class ExpressionWatch:
     find_prometheus: Callable[[Snapshot], Ask]
     clock: Clock
     readings: dict[ReadingKey, Reading]  # the observer's
-    _totals: dict[str, tuple[float, Total]] = field(default_factory=dict)  # with the monotonic time, by service id
+    _totals: dict[str, tuple[float, ExpressionValue]] = field(
+        default_factory=dict
+    )  # with the monotonic time, by service id
 
-    def total_of(self, service: Service) -> Total | None:
+    def total_of(self, service: Service) -> ExpressionValue | None:
         """The current value of the service's autoscaling expression, if it has one."""
         at, total = self._totals.get(service.id, (-math.inf, None))
         is_current = total is not None and total.expr == service.spec.autoscale.expr
@@ -59,7 +61,7 @@ class ExpressionWatch:
     def _start_looks(self, looks: KeyedTasks) -> None:
         snapshot = self.store.snapshot()
         services = list(snapshot.services) if has_monitoring(snapshot) else []
-        self._forget_all_but({key for each in services for key in keys_of(snapshot, each)})
+        self._forget_all_but({key for each in services for key in reading_keys_of(snapshot, each)})
         by_scope = defaultdict(list)
         for service in services:
             if _has_expressions(service):
@@ -79,7 +81,7 @@ class ExpressionWatch:
         with suppress(SwarmError):  # a Prometheus that does not run has a finding of its own
             evaluator = Evaluator(self.find_prometheus(snapshot), scope)
             for service in services:
-                if (service.id, AUTOSCALING) in keys_of(snapshot, service):
+                if (service.id, AUTOSCALING) in reading_keys_of(snapshot, service):
                     await self._look_at_total(evaluator, service)
             for service in services:
                 for alert in active_alerts(snapshot, service):
@@ -117,7 +119,10 @@ class ExpressionWatch:
             return
         if len(values) == 1 and math.isfinite(values[0]):
             is_complete = _are_all_scraped(self.store.snapshot(), service, exporters, targets)
-            self._totals[service.id] = self.clock.monotonic(), Total(expression, max(0.0, values[0]), is_complete)
+            self._totals[service.id] = (
+                self.clock.monotonic(),
+                ExpressionValue(expression, max(0.0, values[0]), is_complete),
+            )
             self._note(service, AUTOSCALING, Reading())
             return
         self._totals.pop(service.id, None)

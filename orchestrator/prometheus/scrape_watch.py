@@ -13,7 +13,7 @@ from swarm.monitoring.scrapes import MAX_SAMPLES, TASKS_JOB
 
 from orchestrator.api.dashboards.prometheus import Ask, Prometheus
 from orchestrator.api.nodes.agents import AgentChannel
-from orchestrator.core.queries.scraping import is_labelled, labelled_services, scraped_tasks
+from orchestrator.core.queries.scraping import has_scrape_label, labelled_services, scraped_tasks
 from orchestrator.core.store import Snapshot, Store, kinds
 from orchestrator.core.store.rounds import Rounds
 from orchestrator.features.findings.finding import FailedScrape, Unscraped
@@ -32,7 +32,7 @@ type Errors = Mapping[tuple[str, str], str]  # by task id and port
 async def watch_scrapes(store: Store, to_agent: AgentChannel, observer: Observer, clock: Clock) -> None:
     """Runs on every manager, so that a new leader has the same findings as the old one. It asks nothing without labels."""
     prometheus = Prometheus(to_agent)
-    rounds = Rounds(store, [kinds.SERVICE], is_labelled, INTERVAL)
+    rounds = Rounds(store, [kinds.SERVICE], has_scrape_label, INTERVAL)
     while True:
         await rounds.wait()
         if not any(labelled_services(store.snapshot())):

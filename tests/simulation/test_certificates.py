@@ -58,7 +58,7 @@ class World:
         self.apply(Update(cluster))
 
     def serving(self, domain: str = SHOP) -> SiteCertificate:
-        found = orders.serving(self.snapshot, domain)
+        found = orders.certificate_in_use(self.snapshot, domain)
         assert found is not None
         return found
 
@@ -71,14 +71,14 @@ class World:
             self.now += step or seconds
             directory = directory_of(self.snapshot.cluster.spec.acme, in_lab=False)
             self.apply(*upkeep(self.snapshot, directory, self.now, sign=self._sign, ids=self.ids))
-            for domain in orders.due(self.snapshot, self.checked, (), self.now).checks:
+            for domain in orders.due_domains(self.snapshot, self.checked, (), self.now).checks:
                 problem = SiteProblem(kind=self.check_kind, problem="wrong") if domain in self.wrong_records else None
                 result = AcmeResult(problem=problem, renew=self.suggested, registered_domain="example.com")
                 result.unchecked_address = self.unchecked
-                self._change(domain, orders.after_check, result)
+                self._change(domain, orders.record_check_result, result)
                 self.checked[domain] = self.now
                 self.now += self.check_takes
-            for domain in orders.due(self.snapshot, self.checked, (), self.now).orders:
+            for domain in orders.due_domains(self.snapshot, self.checked, (), self.now).orders:
                 self._order(domain)
 
     def _sign(self, domains: Iterable[str], life: float = 90 * DAY) -> dict[str, Issued]:
@@ -103,7 +103,9 @@ class World:
             self.checked.clear()
         else:
             self._change(
-                domain, orders.after_order, self.refusal or AcmeResult(issued=self._sign([domain], self.life)[domain])
+                domain,
+                orders.record_order_result,
+                self.refusal or AcmeResult(issued=self._sign([domain], self.life)[domain]),
             )
 
 
@@ -298,7 +300,7 @@ def test_a_certificate_outlives_its_service_until_it_expires() -> None:
     world.run(1)
     world.apply(Remove(kinds.SERVICE, "web"))
     world.run(30 * DAY)
-    assert orders.serving(world.snapshot, SHOP) is None
+    assert orders.certificate_in_use(world.snapshot, SHOP) is None
     world.route("web", SHOP)
     world.run(1)
     assert (world.serving().issuer, len(world.issued)) == (LETS_ENCRYPT, 1)
@@ -332,7 +334,7 @@ def test_one_route_chooses_for_its_whole_domain() -> None:
     world.run(1)
 
     assert (world.serving().issuer, world.attempts) == (INTERNAL, [])
-    assert orders.serving(world.snapshot, "own.example.com") is None
+    assert orders.certificate_in_use(world.snapshot, "own.example.com") is None
 
 
 def test_an_internal_certificate_that_a_wrong_clock_dated_ahead_is_replaced() -> None:

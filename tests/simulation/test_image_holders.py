@@ -20,7 +20,7 @@ def kept_copies(swarm: Swarm) -> dict[str, set[str]]:
         digest: {
             node.id
             for node in swarm.snapshot.nodes
-            if digest in swarm.disks[node.id] and catalog.may_fetch(swarm.snapshot, node.id, digest)
+            if digest in swarm.disks[node.id] and catalog.is_chosen_holder(swarm.snapshot, node.id, digest)
         }
         for digest in used
     }

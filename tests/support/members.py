@@ -12,7 +12,7 @@ from swarm.rpc.servers import RpcServer
 
 from orchestrator.api.users.sessions import UsersService
 from orchestrator.core.identity.authority import Subject
-from orchestrator.core.teams.sight import hides
+from orchestrator.core.teams.sight import is_hidden_from
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
@@ -43,7 +43,9 @@ def served_to_members(served: ServedApi, directory: Path) -> Iterator[str]:
 
     async def start() -> tuple[RpcServer, int]:
         server = RpcServer(
-            with_rights=with_rights, audit=served.api.audit.add, hides=lambda *asked: hides(served.api.snapshot, *asked)
+            with_rights=with_rights,
+            audit=served.api.audit.add,
+            hides=lambda *asked: is_hidden_from(served.api.snapshot, *asked),
         )
         served.api.service.register(server)
         served.api.overview.register(server, served.api.forwarder)

@@ -23,7 +23,7 @@ from pathlib import Path
 from weakref import WeakSet
 
 from agent.volumes.blocks.files import reflink
-from agent.volumes.blocks.ranges import Ranges, common, gaps, union
+from agent.volumes.blocks.ranges import Ranges, gaps, intersect_ranges, union
 from agent.volumes.blocks.trace import Trace
 
 log = logging.getLogger(__name__)
@@ -52,7 +52,7 @@ class BlockChanges:
 
     @property
     def holes(self) -> Ranges:
-        return common(gaps(self.data), [(0, self.size)])
+        return intersect_ranges(gaps(self.data), [(0, self.size)])
 
 
 class ChangedBlocks:
@@ -82,7 +82,7 @@ class ChangedBlocks:
             return None
         if struct.unpack_from("=I", fcntl.ioctl(file, _GET_FLAGS, bytes(8)))[0] & _NOT_PLAIN:
             return None
-        data, places = _layout(file, size)
+        data, places = _flush_and_map_extents(file, size)
         sectors = union(*places.values())
         with _lock:
             self._disk.read()
@@ -91,16 +91,18 @@ class ChangedBlocks:
                 return None
             before, untouched = self._places, gaps(self._written)
             self._places, self._sectors = places, sectors
-            self._written = common(union(self._disk.running()), sectors)  # they may arrive after the caller has read
+            self._written = intersect_ranges(
+                union(self._disk.running()), sectors
+            )  # they may arrive after the caller has read
             self.size, self.inode = size, status.st_ino
         same = union(
             (start - shift, end - shift)
             for shift in places.keys() & before.keys()
-            for start, end in common(common(places[shift], before[shift]), untouched)
+            for start, end in intersect_ranges(intersect_ranges(places[shift], before[shift]), untouched)
         )
-        return BlockChanges(common(data, gaps(same)), data, size)
+        return BlockChanges(intersect_ranges(data, gaps(same)), data, size)
 
-    def forget_places(self) -> None:
+    def forget_extents(self) -> None:
         """Forgets where the file's blocks lie on the disk, so that the next `take` reports all of them as changed."""
         self._places = {}
 
@@ -111,7 +113,7 @@ class ChangedBlocks:
         if recent is None or self.noted:
             recent = union(self._disk.recent[self.noted :])
         self.noted = len(self._disk.recent)
-        if self._written is not None and (own := common(recent, self._sectors)):
+        if self._written is not None and (own := intersect_ranges(recent, self._sectors)):
             self._written = union(self._written, own) if len(self._written) < MAX_RANGES else None
 
 
@@ -119,7 +121,7 @@ def follow(directory: Path) -> ChangedBlocks | None:
     """Returns a tracker of changed blocks for one file on the file system of `directory`.
 
     Returns None if the kernel cannot trace the writes to that disk. Blocks, and raises OSError."""
-    key = _key(directory)
+    key = _disk_key(directory)
     with _lock:
         if key not in _disks or _disks[key].is_closed:
             if time.monotonic() < _refused.get(key, (0.0, ""))[0]:
@@ -137,10 +139,10 @@ def follow(directory: Path) -> ChangedBlocks | None:
 
 def why_not_followed(directory: Path) -> str:
     """Why the last attempt to trace the disk failed. Empty if it did not. Raises OSError."""
-    return _refused.get(_key(directory), (0.0, ""))[1]
+    return _refused.get(_disk_key(directory), (0.0, ""))[1]
 
 
-def _key(directory: Path) -> tuple[int, int]:
+def _disk_key(directory: Path) -> tuple[int, int]:
     return directory.stat().st_dev, os.statvfs(directory).f_fsid
 
 
@@ -172,7 +174,7 @@ class _Disk:
             blocks.take(file.fileno(), size)
             os.pwrite(file.fileno(), b"x" * block, block)
             found = blocks.take(file.fileno(), size)
-            if found is None or not common(found.changed, [(block, 2 * block)]):
+            if found is None or not intersect_ranges(found.changed, [(block, 2 * block)]):
                 raise OSError("a test write did not appear in the kernel's trace")
             if reflink(file.fileno(), twin.fileno()) and reflink(twin.fileno(), file.fileno()):
                 found = blocks.take(file.fileno(), size)
@@ -187,7 +189,7 @@ class _Disk:
             self.close()
         for file in self.files if self._trace.remapped else ():
             if file.inode in self._trace.remapped:
-                file.forget_places()
+                file.forget_extents()
         self._trace.remapped.clear()
 
     def close(self) -> None:
@@ -200,7 +202,7 @@ class _Disk:
         try:
             while not self.is_closed:
                 self._drain(until=time.monotonic() + READ_INTERVAL)
-                self._hand_out()
+                self._distribute_writes()
         finally:
             self.close()
 
@@ -212,7 +214,7 @@ class _Disk:
                 self.read()
             time.sleep(READ_PAUSE)
 
-    def _hand_out(self) -> None:
+    def _distribute_writes(self) -> None:
         with _lock:
             self.read()
             recent = union(self.recent)
@@ -223,7 +225,7 @@ class _Disk:
             self.is_closed |= not self.files
 
 
-def _layout(file: int, size: int) -> tuple[Ranges, dict[int, Ranges]]:
+def _flush_and_map_extents(file: int, size: int) -> tuple[Ranges, dict[int, Ranges]]:
     """Flushes a file, and reads its extents. Returns two things:
 
     * The byte ranges of the file that are not holes.
@@ -236,7 +238,9 @@ def _layout(file: int, size: int) -> tuple[Ranges, dict[int, Ranges]]:
             data.append((start, start + length))
             if not flags & ~(_LAST | _MERGED | _SHARED) and start < whole:
                 places.setdefault(on_disk - start, []).append((on_disk, on_disk + min(length, whole - start)))
-    return common(union(data), [(0, size + -size % BLOCK)]), {shift: union(each) for shift, each in places.items()}
+    return intersect_ranges(union(data), [(0, size + -size % BLOCK)]), {
+        shift: union(each) for shift, each in places.items()
+    }
 
 
 def _extents(file: int) -> Iterator[tuple[int, int, int, int]]:

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 from swarm.host.linux import checked, libc
 
-from agent.volumes.blocks.ranges import Ranges, common, pieces
+from agent.volumes.blocks.ranges import Ranges, intersect_ranges, split_ranges
 
 PIECE_BYTES = 1 << 20  # a direct read makes the file's writers wait
 FLUSHED_BYTES = 8 << 20  # a database's commit may have to wait until so much is on the disk
@@ -20,7 +20,7 @@ _FICLONE, _PUNCH_HOLE = 0x40049409, 3  # from linux/fs.h and linux/falloc.h
 def read(file: int, ranges: Ranges) -> Iterator[tuple[int, bytes]]:
     """Reads these byte ranges in pieces, and yields the offset and data of each. The file may be open with O_DIRECT."""
     with mmap.mmap(-1, PIECE_BYTES) as aligned:
-        for start, end in pieces(ranges, PIECE_BYTES):
+        for start, end in split_ranges(ranges, PIECE_BYTES):
             yield start, aligned[: os.preadv(file, [memoryview(aligned)[: end - start]], start)]
 
 
@@ -55,7 +55,7 @@ def data_ranges(file: int) -> Ranges:
 def shape(file: int, size: int, holes: Ranges) -> None:
     """Truncates or extends a file to `size` bytes, and punches these holes into it."""
     os.ftruncate(file, size)
-    for start, end in common(holes, data_ranges(file)) if holes else ():
+    for start, end in intersect_ranges(holes, data_ranges(file)) if holes else ():
         checked(libc.fallocate64(file, _PUNCH_HOLE, ctypes.c_int64(start), ctypes.c_int64(end - start)), "fallocate")
 
 

@@ -22,8 +22,8 @@ from swarm.v1.copies_pb2 import FilePatch
 from agent.volumes.blocks import files
 from agent.volumes.blocks.attributes import read_attributes
 from agent.volumes.blocks.changes import BlockChanges, ChangedBlocks, follow
-from agent.volumes.blocks.ranges import Ranges, common, union
-from agent.volumes.listing import GONE, Settled, Tree, split
+from agent.volumes.blocks.ranges import Ranges, intersect_ranges, union
+from agent.volumes.listing import PATH_GONE_ERRNOS, Settled, Tree, split
 
 IN_MEMORY = 32 << 20  # bytes of a round's patches; more go to the disk
 BUSY_ROUNDS = 250  # after so many without a change, rsync looks at a file again, and its spares are removed
@@ -32,6 +32,7 @@ BUSY_ROUNDS = 250  # after so many without a change, rsync looks at a file again
 @dataclass
 class _File:
     """A large file whose changed blocks are tracked from one round of replication to the next."""
+
     blocks: ChangedBlocks
     status: os.stat_result  # at the start of the round
     last: BlockChanges
@@ -59,7 +60,10 @@ class Baseline:
             for path in sorted(paths):
                 parent, name = split(path)
                 if (directory := tree.directory(parent)) is not None:
-                    with files.ignoring(*GONE), files.opened(name, os.O_PATH | os.O_NOFOLLOW, directory) as handle:
+                    with (
+                        files.ignoring(*PATH_GONE_ERRNOS),
+                        files.opened(name, os.O_PATH | os.O_NOFOLLOW, directory) as handle,
+                    ):
                         self._follow(source, path, handle, before.get(path))
 
     def _follow(self, source: Path, path: bytes, handle: int, known: _File | None) -> None:
@@ -121,7 +125,7 @@ class Patches:
                 return False
             known.last, known.unsent = changes, union(known.unsent, changes.changed)
             known.settled_ctime = status.st_ctime_ns if settled.includes(status) else 0
-            wanted = changes.changed if path in self._parts else common(known.unsent, changes.data)
+            wanted = changes.changed if path in self._parts else intersect_ranges(known.unsent, changes.data)
             self._store(path, files.read(file, wanted), check)
         holes = [edge for hole in changes.holes for edge in hole]
         self._ends[path] = FilePatch(path=path, size=status.st_size, holes=holes)
@@ -143,7 +147,7 @@ class Patches:
 
     def _store(self, path: bytes, found: Iterator[tuple[int, bytes]], check: Callable[[int], None]) -> None:
         parts = self._parts.setdefault(path, [])
-        for message in _batched(path, found):
+        for message in _serialize_in_batches(path, found):
             check(len(message))
             parts.append((self._spool.seek(0, os.SEEK_END), len(message)))
             self._spool.write(message)
@@ -166,7 +170,7 @@ def digest_at(file: int, start: int) -> bytes:
     return hashlib.sha256(data).digest()
 
 
-def _batched(path: bytes, found: Iterator[tuple[int, bytes]]) -> Iterator[bytes]:
+def _serialize_in_batches(path: bytes, found: Iterator[tuple[int, bytes]]) -> Iterator[bytes]:
     message, size = FilePatch(path=path), 0
     for offset, data in found:
         message.parts.add(offset=offset, data=data)

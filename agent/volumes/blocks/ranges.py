@@ -20,7 +20,7 @@ def union(*sets: Iterable[tuple[int, int]]) -> Ranges:
     return merged
 
 
-def common(one: Ranges, other: Ranges) -> Ranges:
+def intersect_ranges(one: Ranges, other: Ranges) -> Ranges:
     short, long = sorted((one, other), key=len)
     found = []
     for start, end in short:
@@ -34,15 +34,15 @@ def common(one: Ranges, other: Ranges) -> Ranges:
 def gaps(ranges: Ranges) -> Ranges:
     """The ranges of all bytes outside these ranges."""
     edges = [0, *chain(*ranges), _END]
-    return [(start, end) for start, end in paired(edges) if start < end]
+    return [(start, end) for start, end in ranges_from_edges(edges) if start < end]
 
 
-def paired(edges: Iterable[int]) -> Ranges:
+def ranges_from_edges(edges: Iterable[int]) -> Ranges:
     """Turns a flat sequence (start, end, start, end, …) into a list of ranges."""
     each = iter(edges)
     return list(zip(each, each, strict=False))
 
 
-def pieces(ranges: Ranges, longest: int) -> Iterator[tuple[int, int]]:
+def split_ranges(ranges: Ranges, longest: int) -> Iterator[tuple[int, int]]:
     for start, end in ranges:
         yield from ((offset, min(offset + longest, end)) for offset in range(start, end, longest))

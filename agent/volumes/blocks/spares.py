@@ -23,8 +23,8 @@ from swarm.v1.copies_pb2 import FilePatch
 from agent.volumes.blocks import files
 from agent.volumes.blocks.attributes import read_attributes, write_attributes, write_times
 from agent.volumes.blocks.patches import BUSY_ROUNDS, digest_at
-from agent.volumes.blocks.ranges import Ranges, common, paired, union
-from agent.volumes.listing import GONE, Tree, is_inside, split
+from agent.volumes.blocks.ranges import Ranges, intersect_ranges, ranges_from_edges, union
+from agent.volumes.listing import PATH_GONE_ERRNOS, Tree, is_inside, split
 
 MAX_FREE = 2  # versions of a file: one for the next round, and one for when a copy stays as an earlier one
 MAX_MISSED = 200_000  # ranges; a version that has missed more is not worth their memory
@@ -76,7 +76,7 @@ class Spares:
             with Tree(str(tree)) as opened, ExitStack() as stack:
                 directory, handle = opened.directory(parent), None
                 if directory is not None:
-                    with files.ignoring(*GONE):
+                    with files.ignoring(*PATH_GONE_ERRNOS):
                         handle = stack.enter_context(files.opened(name, os.O_PATH | os.O_NOFOLLOW, directory))
                 if directory is None or handle is None or not stat.S_ISREG(os.fstat(handle).st_mode):
                     raise Conflict(f"the copy lacks the file {os.fsdecode(first.path)!r}")
@@ -127,7 +127,7 @@ def _write_patch(
         files.write(file, ((part.offset, part.data) for part in message.parts), check)
         written += ((part.offset, part.offset + len(part.data)) for part in message.parts)
         if message.HasField("attributes"):
-            files.shape(file, message.size, union(paired(message.holes)))
+            files.shape(file, message.size, union(ranges_from_edges(message.holes)))
             if message.sample_digest and message.sample_digest != digest_at(file, message.sample_at):
                 raise Conflict(f"the patched file {os.fsdecode(path)!r} differs from the volume's")
             return written, message
@@ -139,4 +139,4 @@ def _changes_only_times(patch: FilePatch, file: int) -> bool:
     found.accessed.CopyFrom(patch.attributes.accessed)
     found.modified.CopyFrom(patch.attributes.modified)
     is_alike = (found, status.st_size) == (patch.attributes, patch.size) and not patch.parts
-    return is_alike and not common(union(paired(patch.holes)), files.data_ranges(file))
+    return is_alike and not intersect_ranges(union(ranges_from_edges(patch.holes)), files.data_ranges(file))

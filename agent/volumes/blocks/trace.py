@@ -139,8 +139,8 @@ class Trace:
         if self._bios is None:
             requests = _REQUEST.findall(text)
             self._seen += sum(int(count) for kind, _, count in requests if b"D" not in kind)  # discards count apart
-            return _sectors(each[1:] for each in requests)
-        written = self._bios.note(_sectors(_QUEUED.findall(text)), _sectors(_COMPLETED.findall(text)))
+            return _sector_ranges(each[1:] for each in requests)
+        written = self._bios.note(_sector_ranges(_QUEUED.findall(text)), _sector_ranges(_COMPLETED.findall(text)))
         self._seen = self._bios.seen
         return written
 
@@ -163,7 +163,7 @@ class Trace:
         return int((self._disk / "stat").read_text().split()[6])
 
 
-def _sectors(events: Iterable[tuple[bytes, bytes]]) -> Ranges:
+def _sector_ranges(events: Iterable[tuple[bytes, bytes]]) -> Ranges:
     return [(int(sector), int(sector) + int(count)) for sector, count in events]
 
 

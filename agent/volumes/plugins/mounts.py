@@ -69,11 +69,11 @@ class PluginVolumes:
     async def create(self, spec: VolumeSpec) -> None:
         """Creates the volume in its plugin, unless the plugin has it."""
         plugin = await self._plugin(spec)
-        if not await _has(plugin, spec.name):
+        if not await _has_volume(plugin, spec.name):
             try:
                 await plugin.call("VolumeDriver.Create", CALL_TIMEOUT, Name=spec.name, Opts=dict(spec.options))
             except PluginRefused:
-                if not await _has(plugin, spec.name):  # else another node was faster
+                if not await _has_volume(plugin, spec.name):  # else another node was faster
                     raise
 
     async def remove(self, spec: VolumeSpec, *, force: bool = False) -> None:
@@ -87,7 +87,7 @@ class PluginVolumes:
                 try:
                     await plugin.call("VolumeDriver.Remove", CALL_TIMEOUT, Name=spec.name)
                 except PluginRefused:
-                    if not await _lacks(plugin, spec.name):  # else another node was faster
+                    if not await _is_certainly_gone(plugin, spec.name):  # else another node was faster
                         raise
             except FailedPrecondition as error:
                 if not force:
@@ -219,7 +219,7 @@ class PluginVolumes:
         self._mounts.pop(name, None)
 
 
-async def _has(plugin: Endpoint, name: str) -> bool:
+async def _has_volume(plugin: Endpoint, name: str) -> bool:
     """Whether the plugin has the volume. The protocol has no special error for an unknown volume."""
     try:
         return bool((await plugin.call("VolumeDriver.Get", CALL_TIMEOUT, Name=name)).get("volume"))
@@ -227,7 +227,7 @@ async def _has(plugin: Endpoint, name: str) -> bool:
         return False
 
 
-async def _lacks(plugin: Endpoint, name: str) -> bool:
+async def _is_certainly_gone(plugin: Endpoint, name: str) -> bool:
     """Whether the volume is certainly gone. `Get` also fails if the plugin cannot reach its storage."""
     try:
         listed = (await plugin.call("VolumeDriver.List", CALL_TIMEOUT)).get("volumes") or []
@@ -236,4 +236,4 @@ async def _lacks(plugin: Endpoint, name: str) -> bool:
     is_unlisted = isinstance(listed, list) and all(
         isinstance(each, dict) and each.get("name") != name for each in listed
     )
-    return is_unlisted and not await _has(plugin, name)
+    return is_unlisted and not await _has_volume(plugin, name)

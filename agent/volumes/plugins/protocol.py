@@ -82,7 +82,7 @@ class Endpoint:
         found = parsed or {}
         if response.status != 200 or found.get("err"):
             reason = str(found.get("err") or response.body.decode(errors="replace") or f"status {response.status}")
-            raise PluginRefused(self.name, f"refused {action}: {quoted(reason, self.secrets)}")
+            raise PluginRefused(self.name, f"refused {action}: {sanitize_message(reason, self.secrets)}")
         return found
 
     def on_host(self, mountpoint: object) -> Path:
@@ -90,7 +90,7 @@ class Endpoint:
 
         Raises PluginRefused if the host cannot see it."""
         path = Path(str(mountpoint))
-        if self._keeps_to_itself(path):
+        if self._is_private_mount(path):
             raise PluginRefused(
                 self.name, "mounts volumes in a private mount namespace; share its mounts with the host"
             )
@@ -99,7 +99,7 @@ class Endpoint:
                 return self.directories[inner] / path.relative_to(inner)
         raise PluginRefused(self.name, f"returned the mount point {str(mountpoint)[:80]!r}, which the host cannot see")
 
-    def _keeps_to_itself(self, path: Path) -> bool:
+    def _is_private_mount(self, path: Path) -> bool:
         """Whether the plugin's mount at this path is private to the plugin.
 
         The host would then see only the empty directory below the mount. False if that cannot be known."""
@@ -139,7 +139,7 @@ def masks_of(secrets: Iterable[str]) -> Masks:
     return Masks.of(each.encode() for each in secrets if len(each) >= MIN_SECRET)
 
 
-def quoted(message: str, secrets: Iterable[str]) -> str:
+def sanitize_message(message: str, secrets: Iterable[str]) -> str:
     """Makes a plugin's message safe for a status that read-only users see: one line of limited length, without the
     `secrets`."""
     text = masks_of(secrets).hide_in_text(message)

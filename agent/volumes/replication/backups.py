@@ -19,7 +19,7 @@ from swarm.v1.types_pb2 import BackupSet
 from agent.host.disk import disk_error
 from agent.volumes.copies import About
 from agent.volumes.replication.freezing import Freezer, Frozen
-from agent.volumes.replication.snapshots import next_label, snapshots
+from agent.volumes.replication.snapshots import next_copy_metadata, snapshots
 from agent.volumes.store import VolumeStore
 
 Result = BackUpTogetherResponse.Result
@@ -40,19 +40,19 @@ class VolumeBackups:
         results = {each.volume: Result(volume=each.volume) for each in repositories}
         ready: dict[str, tuple[Restic, About]] = {}
         for each in repositories:
-            with self._noting(results[each.volume]):
+            with self._recording_error(results[each.volume]):
                 restic = Restic(each)
                 ready[each.volume] = restic, await self._prepare(each.volume, restic)
         async with snapshots(self.store, list(ready), frozen, self.clock) as paths:
             at, tags = (label.at.seconds, as_tags(label)) if label.HasField("at") else (self.clock.wall(), [])
             await asyncio.gather(*map(self._update_copies, ready))  # one round serves a whole set
             for name, (restic, version) in ready.items():
-                with self._noting(results[name]):
+                with self._recording_error(results[name]):
                     made = await restic.back_up(paths[name], at, [volume_versions.as_tag(version), *tags])
                     results[name].backup.CopyFrom(made)
         for each in repositories:
             if not results[each.volume].error and not self._is_damaged(each):
-                with self._noting(results[each.volume]):
+                with self._recording_error(results[each.volume]):
                     async with self.store.scratch() as cache:
                         await ready[each.volume][0].remove_old(cache)
         return list(results.values())
@@ -64,7 +64,7 @@ class VolumeBackups:
         await restic.prepare()
         latest = volume_versions.of_latest(await restic.backups())
         self.store.local(name)
-        version = await next_label(self.store, name, self.freezer)
+        version = await next_copy_metadata(self.store, name, self.freezer)
         if latest is not None and volume_versions.conflicts_with(version, latest):
             self.store.history.fork(name)
             raise Conflict("the latest backup has writes that the volume lacks, so it stays the latest")
@@ -84,7 +84,7 @@ class VolumeBackups:
             await self.store.swarm.catch_up(name)
 
     @contextmanager
-    def _noting(self, result: Result) -> Iterator[None]:
+    def _recording_error(self, result: Result) -> Iterator[None]:
         try:
             yield
         except (SwarmError, OSError) as error:

@@ -37,7 +37,7 @@ from swarm.host.threads import in_own_thread
 from agent.host.disk import disk_error, remove_tree
 from agent.volumes.blocks.changes import why_not_followed
 from agent.volumes.blocks.patches import Patches
-from agent.volumes.file_lists import comparing, write_list
+from agent.volumes.file_lists import change_detector, write_list
 from agent.volumes.listing import Settled
 from agent.volumes.replication.pool import Limits as Limits  # noqa: PLC0414
 from agent.volumes.replication.pool import Pool
@@ -68,7 +68,7 @@ async def settle(source: Path, clock: Clock, limits: Limits) -> Settled:
     return Settled(before, writing)
 
 
-async def too_slow(source: Path, limits: Limits, expected: float, cause: str = "") -> DeadlineExceeded:
+async def freeze_too_long_error(source: Path, limits: Limits, expected: float, cause: str = "") -> DeadlineExceeded:
     """Builds the error for refusing to freeze containers, because the freeze would take `expected` seconds."""
     kind = (await run(["findmnt", "--noheadings", "--output=FSTYPE", "--target", source], check=False)).text.split()
     if not cause and (reason := why_not_followed(source)) and not has_reflinks(source, source.parent):
@@ -157,7 +157,7 @@ class Capture:
 
         The files in `unsent` are captured even if they have not changed since the file list."""
         async with self._step(SYNC_TIMEOUT):
-            self._changed = await self._processes.enter_async_context(comparing(self._source, self._listing))
+            self._changed = await self._processes.enter_async_context(change_detector(self._source, self._listing))
         async with self._step():
             await self._run(self._pool.add_listed, unsent)
         took = math.inf
@@ -167,16 +167,16 @@ class Capture:
             async with self._step(SYNC_TIMEOUT):
                 changed = await self._changed()
             async with self._step():
-                await self._run(self._pool.add_ahead, changed, settled)
+                await self._run(self._pool.add_before_freeze, changed, settled)
             took, before = self._clock.monotonic() - began, took
             expected = self._clock.monotonic() - synced
             if expected <= self._limits.max_frozen and (took <= self._limits.short_pass or took > before / 2):
                 break
         if expected > self._limits.max_frozen:
-            raise await too_slow(self._source, self._limits, expected)
-        self._keeping_up.append(asyncio.create_task(self._keep_up()))
+            raise await freeze_too_long_error(self._source, self._limits, expected)
+        self._keeping_up.append(asyncio.create_task(self._update_pool_until_freeze()))
 
-    async def _keep_up(self) -> None:
+    async def _update_pool_until_freeze(self) -> None:
         """Keeps copying the changed blocks of the tracked files until the freeze begins.
 
         Other volumes or nodes may need minutes until they are ready for the freeze."""
@@ -189,7 +189,7 @@ class Capture:
         """Copies the rest of the files. Call this while no container writes. Raises DeadlineExceeded if it takes too long."""
         async with self._step(self._limits.max_frozen):
             await cancel_and_wait(*self._keeping_up)
-            await self._run(self._pool.add_rest, await self._changed())
+            await self._run(self._pool.add_during_freeze, await self._changed())
 
     async def build(self, target: Path) -> None:
         """Builds the directory `target` from the captured files, and updates `listing` to the captured instant."""

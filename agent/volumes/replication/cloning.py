@@ -23,14 +23,14 @@ from agent.volumes.replication.snapshots import CONTENT
 from agent.volumes.store import VolumeStore
 
 FIRST_REPORT = 2.0  # seconds; later reports come less often, because each one counts the files and adds a line
-LONGEST_SILENCE = 60.0  # seconds
-type Keep = Callable[
+MAX_REPORT_INTERVAL = 60.0  # seconds
+type KeepAsSnapshot = Callable[
     [str, str, Path], Awaitable[None]
 ]  # takes the name of a volume, that of its snapshot, and the files
 
 
 async def clone(  # noqa: C901
-    store: VolumeStore, request: CloneVolumesRequest, frozen: Frozen, clock: Clock, keep: Keep | None = None
+    store: VolumeStore, request: CloneVolumesRequest, frozen: Frozen, clock: Clock, keep: KeepAsSnapshot | None = None
 ) -> AsyncGenerator[CloneVolumesResponse]:
     """Creates the requested volumes from other volumes or from backups. Yields the progress, and then the result.
 
@@ -61,7 +61,7 @@ async def clone(  # noqa: C901
             yield CloneVolumesResponse(copied_bytes=0, size_bytes=total)
         while True:
             await asyncio.wait(
-                [filling], timeout=min(max(FIRST_REPORT, (clock.monotonic() - began) / 5), LONGEST_SILENCE)
+                [filling], timeout=min(max(FIRST_REPORT, (clock.monotonic() - began) / 5), MAX_REPORT_INTERVAL)
             )
             if filling.done():
                 break

@@ -13,7 +13,7 @@ from agent.volumes.mounting import COPY_TIMEOUT
 from agent.volumes.store import VolumeStore
 
 
-def moments(store: VolumeStore, name: str) -> list[Timestamp]:
+def earlier_copy_times(store: VolumeStore, name: str) -> list[Timestamp]:
     """The points in time of this node's retained older copies of the volume, newest first."""
     return [about.contents_at for about, _ in store.copies.earlier(name)]
 

@@ -55,10 +55,10 @@ async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> N
         _check_still_here(store, volume, own)
     source = ContentsSource.OWN if volume.home.filled else volume_versions.choose(volume, own, copy)
     if source is ContentsSource.OWN:
-        await asyncio.to_thread(_record, store, volume, None if exists(place) else About())
+        await asyncio.to_thread(_record_activation, store, volume, None if exists(place) else About())
         return
     if source is ContentsSource.EMPTY:
-        await protect_copy(store, volume, on_primary(About(), volume, store.swarm.epoch()), clock)
+        await protect_copy(store, volume, metadata_after_activation(About(), volume, store.swarm.epoch()), clock)
     duplicate = ""
     async with store.unused(name), store.copies.hold(name, interrupt_after=0):
         await store.expected.discard(name)
@@ -74,7 +74,7 @@ async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> N
                 used_at = seconds_of(volume.namesake.used_at) or None
                 await store.change(store.replace, name, store.copies.content(name), spec, used_at)
         store.history.fork(name)
-        await asyncio.to_thread(_record, store, volume, copy or About(), is_copy=copy is not None)
+        await asyncio.to_thread(_record_activation, store, volume, copy or About(), is_copy=copy is not None)
         await store.copies.forget(name)
     if duplicate:  # last, so that an interruption loses nothing
         store.duplicates[duplicate] = name
@@ -90,7 +90,7 @@ def _has_all_writes(copy: About | None, own: About | None) -> bool:
     return volume_versions.contains(copy.version, own.version)
 
 
-def on_primary(taken: About, volume: types.Volume, epoch: int, *, is_copy: bool = False) -> About:
+def metadata_after_activation(taken: About, volume: types.Volume, epoch: int, *, is_copy: bool = False) -> About:
     """The metadata that the contents `taken` get when the primary node puts them into use.
 
     If they are a copy (`is_copy`), the new version supersedes the contents from which that copy was made."""
@@ -105,16 +105,18 @@ def on_primary(taken: About, volume: types.Volume, epoch: int, *, is_copy: bool 
     return about
 
 
-def _record(store: VolumeStore, volume: types.Volume, taken: About | None, *, is_copy: bool = False) -> None:
+def _record_activation(store: VolumeStore, volume: types.Volume, taken: About | None, *, is_copy: bool = False) -> None:
     """Writes the volume's metadata after this node has put the contents `taken` into use.
 
     If `taken` is None, the files that were in the volume's directory stay in use."""
     name = volume.spec.name
     with store.history.changing(name) as about:
-        about.CopyFrom(on_primary(about if taken is None else taken, volume, store.swarm.epoch(), is_copy=is_copy))
+        about.CopyFrom(
+            metadata_after_activation(about if taken is None else taken, volume, store.swarm.epoch(), is_copy=is_copy)
+        )
         lacks_branch = not about.version.branches
     if lacks_branch and exists(store.path(name)):
-        store.history.before_writes(name)
+        store.history.advance_before_writes(name)
 
 
 def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> None:
@@ -130,8 +132,8 @@ def successor_of(own: About, volume: types.Volume, node_name: str, epoch: int) -
     """The value for the field `successor` of this node's contents, now that the volume's primary node is `node_name`.
 
     The field names the node and term that have replaced them. It stays as it is if they were not replaced."""
-    current = on_primary(About(), volume, epoch)
-    if not is_succeeded(own, current):
+    current = metadata_after_activation(About(), volume, epoch)
+    if not is_replaced_by(own, current):
         return own.successor
     return types.Successor(node_name=node_name, term=current.version.term, since=volume.home.since)
 
@@ -150,7 +152,7 @@ async def set_namesakes_aside(store: VolumeStore, clock: Clock) -> None:
                     await store.change(store.rename, name, superseded_name(store, name, clock.wall()))
 
 
-def is_succeeded(own: About, current: About) -> bool:
+def is_replaced_by(own: About, current: About) -> bool:
     """Whether the managers have replaced this node's contents, `own`, when they chose the `current` ones."""
     is_earlier = own.volume_id == current.volume_id and own.generation < current.generation
     return is_earlier or (

@@ -19,7 +19,7 @@ from agent.volumes.blocks.attributes import read_attributes, write_attributes
 from agent.volumes.blocks.changes import ChangedBlocks, follow
 from agent.volumes.blocks.files import ignoring, opened, path_of, reflink
 from agent.volumes.blocks.patches import Patches
-from agent.volumes.blocks.ranges import common, pieces
+from agent.volumes.blocks.ranges import intersect_ranges, split_ranges
 from agent.volumes.listing import Settled, Tree, join, record, records, split, version
 
 _CHUNK_BYTES = 16 << 20
@@ -96,19 +96,19 @@ class Pool:
                     self._missed.remove(path)
         self._missed.update(unsent)
 
-    def add_ahead(self, changed: list[bytes], settled: Settled) -> None:
+    def add_before_freeze(self, changed: list[bytes], settled: Settled) -> None:
         """Copies the changed and new files while the containers still run. Small files that may still be written are
         left for the freeze."""
         self._settled = settled
         visit = partial(self._visit, self._missed.union(changed), with_new=True)
         self._check_room(visit)
-        self._add_ahead(visit())
+        self._add_settled_or_large(visit())
 
     def keep_up(self) -> None:
         """Copies the newly changed blocks of the files in `followed`."""
-        self._add_ahead(self._visit(self.followed))
+        self._add_settled_or_large(self._visit(self.followed))
 
-    def _add_ahead(self, found: Iterator[_Found]) -> None:
+    def _add_settled_or_large(self, found: Iterator[_Found]) -> None:
         followed = set()
         for path, handle, status in found:
             settled = self._settled.includes(status)
@@ -126,7 +126,7 @@ class Pool:
         A database with direct writes may have many small files of the second kind, although they are idle."""
         return status.st_size >= self._limits.large_bytes or status.st_ino in self._settled.but
 
-    def add_rest(self, changed: list[bytes]) -> None:
+    def add_during_freeze(self, changed: list[bytes]) -> None:
         self._is_frozen = True
         self._changed = dict.fromkeys(self._missed.union(changed))
         for path in self._changed:
@@ -151,7 +151,7 @@ class Pool:
         for directory in directories:
             directory.mkdir()
         for path, inode in self._files.items():
-            self._check_wanted()
+            self._raise_if_abandoned()
             os.link(f"{self.directory}/{inode}", f"{target}/{os.fsdecode(path)}", follow_symlinks=False)
         for directory, attributes in reversed(directories.items()):
             write_attributes(directory, attributes)
@@ -181,7 +181,7 @@ class Pool:
         waiting = sorted(paths, reverse=True)
         with Tree(str(self._source)) as tree:
             while waiting:
-                self._check_wanted()
+                self._raise_if_abandoned()
                 parent, name = split(path := waiting.pop())
                 if (directory := tree.directory(parent)) is None:
                     continue
@@ -275,7 +275,7 @@ class Pool:
         os.ftruncate(new, size)
         wanted, found = bytearray(self._limits.compared_bytes), bytearray(self._limits.compared_bytes)
         for offset in range(0, size, self._limits.compared_bytes):
-            self._check_wanted()
+            self._raise_if_abandoned()
             length = os.preadv(old, [wanted], offset)
             differs = os.preadv(new, [found], offset) != length or wanted != found
             if differs and os.pwrite(new, wanted[:length], offset) != length:
@@ -283,19 +283,19 @@ class Pool:
 
     def _copy_bytes(self, old: int, new: int, size: int) -> None:
         """Copies a file's data, and keeps its holes."""
-        for offset, end in pieces(common(files.data_ranges(old), [(0, size)]), _CHUNK_BYTES):
+        for offset, end in split_ranges(intersect_ranges(files.data_ranges(old), [(0, size)]), _CHUNK_BYTES):
             self._check_write(end - offset)
             os.lseek(new, offset, os.SEEK_SET)
             while (left := end - (at := os.lseek(new, 0, os.SEEK_CUR))) and os.sendfile(new, old, at, left):
                 pass
         os.ftruncate(new, size)
 
-    def _check_wanted(self) -> None:
+    def _raise_if_abandoned(self) -> None:
         if self.abandoned:
             raise InterruptedError
 
     def _check_write(self, size: int) -> None:
-        self._check_wanted()
+        self._raise_if_abandoned()
         check_room(self.directory, size)
 
 

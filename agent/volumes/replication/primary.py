@@ -29,21 +29,21 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from agent.session.mirror import Mirror
-from agent.volumes.copies import About, copied_to
+from agent.volumes.copies import About, copy_target_ids
 from agent.volumes.replication.comparison.schedule import Comparisons
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.generations import activate, note_successor, set_namesakes_aside, successor_of
 from agent.volumes.replication.pacing import ScanPace
 from agent.volumes.replication.reporting import (
-    differs,
-    has_passed_backup,
-    is_last_copy,
-    order_for_cutting,
+    has_overtaken_backup,
+    may_be_last_copy,
+    needs_new_report,
+    sort_for_truncation,
     without_progress,
 )
-from agent.volumes.replication.room import RoomReporter, Subjects
+from agent.volumes.replication.room import RoomReporter, VolumesToMeasure
 from agent.volumes.replication.sizes import ReplacedSizes
-from agent.volumes.replication.snapshots import next_label
+from agent.volumes.replication.snapshots import next_copy_metadata
 from agent.volumes.replication.state import NEVER, SHORT_RETRY_DELAY, ReplicationState
 from agent.volumes.store import VolumeStore
 
@@ -68,7 +68,7 @@ class ConnectToPeer(Protocol):
     def __call__(self, peer: dispatcher.NodePeer, patient: bool = False) -> grpc.aio.Channel: ...
 
 
-async def _always(_: dispatcher.NodePeer) -> bool:
+async def _assume_reachable(_: dispatcher.NodePeer) -> bool:
     return True
 
 
@@ -87,7 +87,7 @@ class PrimaryVolumes:
     report: Callable[[], None]
     is_leased: Callable[[str], bool]
     host_name: Callable[[], str] = lambda: "this node"
-    answers: Callable[[dispatcher.NodePeer], Awaitable[bool]] = _always
+    answers: Callable[[dispatcher.NodePeer], Awaitable[bool]] = _assume_reachable
 
     def __post_init__(self) -> None:
         self._progress: dict[str, ReplicationState] = {}  # by volume id
@@ -96,7 +96,7 @@ class PrimaryVolumes:
         self._reported: Sequence[types.HeldVolume] = ()
         self._reported_at = -NEVER
         self._reported_contents: Sequence[types.Contents] = ()
-        self._room = RoomReporter(self.store, self.clock, self._to_measure, self.report)
+        self._room = RoomReporter(self.store, self.clock, self._volumes_to_measure, self.report)
         self._comparisons = Comparisons(self.store, self.clock, self.changed)
         self.used, self.missing = self.store.used(), self.store.missing()  # as last reported
         for used in self.used:  # earlier releases wrote no markers
@@ -181,18 +181,18 @@ class PrimaryVolumes:
                 age = self.clock.monotonic() - self._reported_at
                 versions = list(map(without_progress, versions))
                 has_changed = (used, missing, versions) != (self.used, self.missing, self._reported_contents)
-                if has_changed or differs(self._reported, held, age) or self._has_urgent_news(held):
+                if has_changed or needs_new_report(self._reported, held, age) or self._needs_urgent_report(held):
                     self._reported, self._reported_at = held, self.clock.monotonic()
                     self.used, self.missing, self._reported_contents = used, missing, versions
                     self.report()
                 interval = MOVE_CHECK_INTERVAL if any(each.home.next_node_id for each in mine) else CHECK_INTERVAL
                 if not await self._changed.wait_until(changed.is_set, timers.about(interval)):
                     if not (held or used or missing or versions or self.mirror().every(types.Volume)):
-                        await self._until_any_volume(changed)
+                        await self._wait_for_any_volume(changed)
                     await asyncio.to_thread(self.store.history.read_again)
                 await pace.pause(max(len(used), len(held)))
 
-    async def _until_any_volume(self, changed: asyncio.Event) -> None:
+    async def _wait_for_any_volume(self, changed: asyncio.Event) -> None:
         """Waits until `changed` is set or a volume appears on the disk, where the operator may have put it by hand."""
         while not changed.is_set() and not await asyncio.to_thread(self.store.used):
             await self._changed.wait_until(changed.is_set, timers.about(CHECK_INTERVAL))
@@ -206,25 +206,25 @@ class PrimaryVolumes:
         description.volumes.extend(self._reported)
         description.contents.extend(contents)
         description.used_volumes.extend(self.used)
-        order_for_cutting(description, self.mirror().every(types.Volume))
+        sort_for_truncation(description, self.mirror().every(types.Volume))
         description.missing_volumes.extend(self.missing)
         self._reported_contents = list(map(without_progress, contents))
         self._room.describe(description)
 
-    def _to_measure(self) -> Subjects:
+    def _volumes_to_measure(self) -> VolumesToMeasure:
         declared, copies = list(self.mirror().every(types.Volume)), self.store.copies
         copied = (each for each in declared if each.id in self._progress)
-        sending = [each.spec.name for each in copied if set(copied_to(each)) - self._progress[each.id].reached]
-        wanted = (each.spec.name for each in declared if self.node_id in copied_to(each))
-        return Subjects(
+        sending = [each.spec.name for each in copied if set(copy_target_ids(each)) - self._progress[each.id].reached]
+        wanted = (each.spec.name for each in declared if self.node_id in copy_target_ids(each))
+        return VolumesToMeasure(
             [each.name for each in self.used], sending, [each for each in wanted if not copies.complete(each)]
         )
 
-    def _has_urgent_news(self, held: Sequence[types.HeldVolume]) -> bool:
+    def _needs_urgent_report(self, held: Sequence[types.HeldVolume]) -> bool:
         """Whether the managers need the exact time of a copy now: for a failover or move, or because it is newer than
         the last backup."""
         return any(
-            is_last_copy(each, volume, self.clock.wall()) or has_passed_backup(each, volume, self._reported)
+            may_be_last_copy(each, volume, self.clock.wall()) or has_overtaken_backup(each, volume, self._reported)
             for each in held
             if each not in self._reported and (volume := self.mirror().find(types.Volume, each.volume_id))
         )
@@ -287,7 +287,9 @@ class PrimaryVolumes:
         for name, held in found.items():
             if (record := self.store.copies.comparison(name)).HasField("result"):
                 held.comparison.CopyFrom(record.result)
-        copied_here = {each.spec.name for each in self.mirror().every(types.Volume) if self.node_id in copied_to(each)}
+        copied_here = {
+            each.spec.name for each in self.mirror().every(types.Volume) if self.node_id in copy_target_ids(each)
+        }
         for about in self.store.own():
             copy = found.get(about.volume)
             if copy is None or (copy.generation <= about.generation and about.volume not in copied_here):
@@ -344,23 +346,25 @@ class PrimaryVolumes:
             await pace.pause(len(self._progress))
             now, wake_at = self.clock.monotonic(), NEVER
             self._running = {id_: task for id_, task in self._running.items() if not task.done()}
-            sets = sorted(self._sets(now), key=lambda volumes: self._progress[volumes[0].id].began)
-            room = MAX_MOVE_ROUNDS - sum(volumes[0].id in self._running for volumes in filter(_is_sent_ahead, sets))
+            sets = sorted(self._group_into_sets(now), key=lambda volumes: self._progress[volumes[0].id].began)
+            room = MAX_MOVE_ROUNDS - sum(
+                volumes[0].id in self._running for volumes in filter(_is_precopy_for_move, sets)
+            )
             for volumes in sets:
                 if any(each.id in self._running for each in volumes):
                     continue
                 if (due := self._due(volumes, now)) > now:
                     wake_at = min(wake_at, due)
                     continue
-                room -= _is_sent_ahead(volumes)
-                if room < 0 and _is_sent_ahead(volumes):
+                room -= _is_precopy_for_move(volumes)
+                if room < 0 and _is_precopy_for_move(volumes):
                     continue
                 task = group.create_task(self._copy([(each, self._progress[each.id]) for each in volumes]))
                 task.add_done_callback(lambda _: self.changed())
                 self._running |= {each.id: task for each in volumes}
             await self._wait(wake_at - now)
 
-    def _sets(self, now: float) -> Iterable[list[types.Volume]]:
+    def _group_into_sets(self, now: float) -> Iterable[list[types.Volume]]:
         """Groups the volumes that need replication by copy set, so that each group shares one round.
 
         A volume is copied alone if it has no set, is leaving this node, or has delayed its set for too long. The state
@@ -373,7 +377,7 @@ class PrimaryVolumes:
             progress = self._progress[volume.id]
             if progress.sent_ahead_to != volume.home.next_node_id:
                 progress.sent_ahead_to = ""
-            if not copied_to(volume) or volume.home.conflict:
+            if not copy_target_ids(volume) or volume.home.conflict:
                 progress.problem, progress.reached, progress.baselines = "", frozenset(), {}
                 continue
             is_alone = volume.home.HasField("leaving_since") or now >= progress.holds_back_since + MAX_HOLD_BACK
@@ -389,7 +393,7 @@ class PrimaryVolumes:
             each.home.HasField("leaving_since") and self._has_stopping_tasks(each) for each in volumes
         ):
             return now + SHORT_RETRY_DELAY
-        return max(due, *(self._progress[each.id].rests_until(each) for each in volumes))
+        return max(due, *(self._progress[each.id].backoff_ends_at(each) for each in volumes))
 
     def _has_stopping_tasks(self, volume: types.Volume) -> bool:
         """Whether tasks still use the volume, and no standalone container does.
@@ -468,7 +472,7 @@ class PrimaryVolumes:
         paces = {} if _is_leaving(volume) else {primary.next_node_id: partial(self._pace, volume, progress)}
         targets = {
             id_: CopyTarget(
-                _route(self.host_name(), peers[id_]),
+                _describe_receiver(self.host_name(), peers[id_]),
                 partial(self.connect, peers[id_]),
                 paces.get(id_),
                 why_not_wait=partial(self._why_not_wait, volume, peers[id_], receivers - {id_}),
@@ -488,7 +492,7 @@ class PrimaryVolumes:
           round."""
         current, peers = self.mirror().find(types.Volume, volume.id) or volume, self.mirror().peers
         is_move_over = _is_leaving(volume) and current.home.leaving_since != volume.home.leaving_since
-        if is_move_over or peer.node_id not in copied_to(current):
+        if is_move_over or peer.node_id not in copy_target_ids(current):
             return "" if await self.answers(peer) else "does not answer"
         for other in [peers[id_] for id_ in {*others, *_receivers(current)} - {peer.node_id} if id_ in peers]:
             # If the gap is in this node's own link, the other one is silent before or afterwards too.
@@ -515,7 +519,7 @@ class PrimaryVolumes:
             # The managers may end the move before this round returns, and that drops its comparison.
             is_compared = self._comparisons.is_compared(volume)
             async with self.store.unused(name) as source:
-                start = await self._label(volume)
+                start = await self._next_copy_metadata(volume)
                 start.left_at.CopyFrom(primary.leaving_since)
                 made = await copy_round(start, source, targets, nullcontext, self.clock)
                 if is_compared and not made.problems:
@@ -525,9 +529,9 @@ class PrimaryVolumes:
         is_brief = 0 < progress.size <= SMALL_VOLUME and not (set_round or volume.copies or primary.rate)
         if is_brief and not await asyncio.to_thread(self.store.users, name):
             async with self.store.unused(name) as source:
-                start = await self._label(volume)
+                start = await self._next_copy_metadata(volume)
                 return await copy_round(start, source, targets, nullcontext, self.clock, is_unused=True)
-        start = await self._label(volume)
+        start = await self._next_copy_metadata(volume)
         start.set_round = set_round
         baseline = progress.baselines.get(primary.generation) or Baseline()
         progress.baselines = {} if commands.before else {primary.generation: baseline}
@@ -536,7 +540,7 @@ class PrimaryVolumes:
             start,
             self.store.path(name),
             targets,
-            self._comparisons.reading_in(volume, quiesce),
+            self._comparisons.quiesce_with_reads(volume, quiesce),
             self.clock,
             changing=bool(commands.before),
             scratch=self.store.scratch,
@@ -554,7 +558,7 @@ class PrimaryVolumes:
         is_unknown_there = bool(problem) and all(isinstance(each, PermissionDenied) for each in made.problems.values())
         progress.too_early = is_unknown_there and not (progress.too_early or progress.problem)
         progress.problem = "" if progress.too_early else problem
-        if unknown := [id_ for id_ in copied_to(volume) if id_ not in self.mirror().peers]:
+        if unknown := [id_ for id_ in copy_target_ids(volume) if id_ not in self.mirror().peers]:
             progress.problem = f"the address of node {unknown[0]} is not known yet"
         progress.froze = made.froze
         progress.sent_ahead_to = ""
@@ -564,16 +568,16 @@ class PrimaryVolumes:
         if is_leaving and not (problem or progress.problem):
             progress.settled.CopyFrom(primary.leaving_since)
 
-    async def _label(self, volume: types.Volume) -> About:
+    async def _next_copy_metadata(self, volume: types.Volume) -> About:
         """The metadata for the copies of the next round. Raises OSError."""
-        label = await next_label(self.store, volume.spec.name, self.freezer)
+        label = await next_copy_metadata(self.store, volume.spec.name, self.freezer)
         label.generation = volume.home.generation
         return label
 
     async def _pace(self, volume: types.Volume, progress: ReplicationState, size: int) -> None:
         """Counts the bytes of a move and limits their rate. Raises FailedPrecondition if the move was cancelled."""
         current = self.mirror().find(types.Volume, volume.id)
-        if current is None or volume.home.next_node_id not in copied_to(current):
+        if current is None or volume.home.next_node_id not in copy_target_ids(current):
             raise FailedPrecondition("the move was given up")
         progress.moved += size
         if current.home.rate and not current.home.HasField("leaving_since"):
@@ -584,7 +588,7 @@ def _is_leaving(volume: types.Volume) -> bool:
     return volume.home.HasField("leaving_since")
 
 
-def _is_sent_ahead(volumes: Sequence[types.Volume]) -> bool:
+def _is_precopy_for_move(volumes: Sequence[types.Volume]) -> bool:
     """Whether these volumes are copied only to prepare a move, and no stopped task waits for that copy yet."""
     return all(each.home.next_node_id and not each.copies and not _is_leaving(each) for each in volumes)
 
@@ -593,9 +597,9 @@ def _receivers(volume: types.Volume) -> Sequence[str]:
     """The ids of the nodes that get the volume's next round.
 
     In the last step of a move, that is only the destination, so that the stopped tasks do not wait for other copies."""
-    return [volume.home.next_node_id] if _is_leaving(volume) and volume.home.next_node_id else copied_to(volume)
+    return [volume.home.next_node_id] if _is_leaving(volume) and volume.home.next_node_id else copy_target_ids(volume)
 
 
-def _route(sender: str, peer: dispatcher.NodePeer) -> str:
+def _describe_receiver(sender: str, peer: dispatcher.NodePeer) -> str:
     """The name of a copy's receiver in error messages: `node w1 (w2 → 10.0.0.1:7946)`."""
     return f"node {peer.name} ({sender} → {with_default_port(peer.address, peer.agent_port or AGENT_PORT)})"

@@ -23,7 +23,7 @@ def without_progress(report: types.Contents) -> types.Contents:
     return report
 
 
-def order_for_cutting(description: types.NodeDescription, declared: Iterable[types.Volume]) -> None:
+def sort_for_truncation(description: types.NodeDescription, declared: Iterable[types.Volume]) -> None:
     """Sorts the description's lists of volumes by importance, because a description that is too large loses their ends.
 
     Moving volumes come first, and replaced contents last. It also sets `left_behind` on the volumes that a move or
@@ -42,14 +42,14 @@ def order_for_cutting(description: types.NodeDescription, declared: Iterable[typ
     description.used_volumes.sort(key=rank)
 
 
-def differs(reported: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], age: float) -> bool:
+def needs_new_report(reported: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], age: float) -> bool:
     """Whether the managers need a new report. The last one is `age` seconds old."""
     if age >= REPORT_INTERVAL:
         return list(reported) != list(held)
     return list(map(_without_times, reported)) != list(map(_without_times, held))
 
 
-def is_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bool:
+def may_be_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bool:
     """Whether no newer copy may follow: the volume is leaving its primary node, or the next copy is overdue.
 
     This copy may then become the volume, so the managers need its exact time."""
@@ -57,7 +57,7 @@ def is_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bo
     return held.HasField("contents_at") and (volume.home.HasField("leaving_since") or now > next_at + OVERDUE)
 
 
-def has_passed_backup(held: types.HeldVolume, volume: types.Volume, reported: Sequence[types.HeldVolume]) -> bool:
+def has_overtaken_backup(held: types.HeldVolume, volume: types.Volume, reported: Sequence[types.HeldVolume]) -> bool:
     """Whether a copy has become at least as new as the last backup since this node reported it.
 
     Until the next report, the managers think that the copy is older, and would advise a restore."""

@@ -26,7 +26,7 @@ MAX_REPORTED = 20  # volumes
 GROWTH = 1.1  # by this factor, the room for a copy must grow before it is reported again
 
 
-class Subjects(NamedTuple):
+class VolumesToMeasure(NamedTuple):
     """The names of the volumes for which this node measures sizes and free space."""
 
     own: Collection[str] = ()
@@ -42,7 +42,7 @@ class RoomReporter:
 
     store: VolumeStore
     clock: Clock
-    subjects: Callable[[], Subjects]
+    subjects: Callable[[], VolumesToMeasure]
     report: Callable[[], None]
     _measured: Sequence[VolumeRoom] = field(default=(), init=False)
     _reported: Sequence[VolumeRoom] = field(default=(), init=False)
@@ -61,7 +61,7 @@ class RoomReporter:
             self._measured = await _measure(self.store, self.subjects())
         except SwarmError, OSError:  # unknown sizes cause no warning
             self._measured = ()
-        if _differs(self._reported, self._measured):
+        if _needs_new_report(self._reported, self._measured):
             self.report()
 
     def describe(self, description: NodeDescription) -> None:
@@ -69,7 +69,7 @@ class RoomReporter:
         description.volume_room.extend(self._measured)
 
 
-async def _measure(store: VolumeStore, subjects: Subjects) -> list[VolumeRoom]:
+async def _measure(store: VolumeStore, subjects: VolumesToMeasure) -> list[VolumeRoom]:
     """Measures the sizes of the volumes, and the disk space that is available for their copies and backups.
 
     The files of a running backup or transfer are added to the available space, because they go away or become the
@@ -102,7 +102,7 @@ def _has_reflinks(store: VolumeStore) -> bool:
     return has_reflinks(directory, directory)
 
 
-def _differs(reported: Sequence[VolumeRoom], measured: Sequence[VolumeRoom]) -> bool:
+def _needs_new_report(reported: Sequence[VolumeRoom], measured: Sequence[VolumeRoom]) -> bool:
     """Whether the new measurements could start or end a warning about disk space.
 
     A node that waits for a first copy does not know the volume's size. So it also reports whenever its free space has

@@ -37,8 +37,8 @@ from agent.volumes.replication.capture import (
     Capture,
     Limits,
     Quiesce,
+    freeze_too_long_error,
     settle,
-    too_slow,
 )
 from agent.volumes.replication.transfer import CopyTarget, Steps, send
 
@@ -125,7 +125,7 @@ class _RoundSteps:
     async def send_unused(self) -> None:
         """Sends a volume that nothing uses. Nothing writes meanwhile, so one pass is enough, however long it takes."""
         async with self.quiesce():
-            await self._list()
+            await self._sync_and_list_files()
             self.at = self.clock.wall()
             await self.passes.send(self._last(), self.source)
 
@@ -147,7 +147,7 @@ class _RoundSteps:
         start.ClearField("contents_at")
         for _ in range(MAX_PASSES):
             began = self.clock.monotonic()
-            synced = await self._list()
+            synced = await self._sync_and_list_files()
             await self.passes.send(start, self.source, changing=True)
             self.expected = self.clock.monotonic() - synced
             self.took, before = self.clock.monotonic() - began, self.took
@@ -200,7 +200,7 @@ class _RoundSteps:
         """Sends the last pass, in which rsync reads the files while they are quiesced."""
         passes, limit = self.passes, SYNC_TIMEOUT if self.changing else self.limits.max_frozen
         if self.expected > limit and not self.changing:
-            refusal = await too_slow(self.source, self.limits, self.expected, self.obstacle)
+            refusal = await freeze_too_long_error(self.source, self.limits, self.expected, self.obstacle)
             passes.problems.update(dict.fromkeys(passes.waiting(), refusal))
             return
         self.at = self.clock.wall()
@@ -227,7 +227,7 @@ class _RoundSteps:
             yield
         self.froze += self.clock.monotonic() - began
 
-    async def _list(self) -> float:
+    async def _sync_and_list_files(self) -> float:
         """Syncs the disk, and lists the volume's files. Returns the monotonic time at which the sync ended."""
         self.settled = await settle(self.source, self.clock, self.limits)
         synced = self.clock.monotonic()

@@ -42,7 +42,7 @@ _WITH_CONNECTION = ("/bin/sh", "-c", 'exec rsync "$@" 3<&0 </dev/null', "sh", _C
 
 
 @dataclass(frozen=True)
-class End:
+class RsyncProcess:
     """A running rsync process, either the sender or the receiver, and the byte stream to it."""
 
     _reader: asyncio.StreamReader
@@ -97,13 +97,13 @@ class End:
 
 def sender(
     source: Path, *, partial: bool = False, left_out: Collection[bytes] = ()
-) -> contextlib.AbstractAsyncContextManager[End]:
+) -> contextlib.AbstractAsyncContextManager[RsyncProcess]:
     """Starts the rsync that sends the content of `source` to a `receiver`.
 
     If both are `partial`, the receiver does not delete the files that `source` lacks. It never changes the paths in
     `left_out`."""
     excluded = (f"--exclude=/{_pattern(os.fsdecode(path))}" for path in left_out)
-    return _started(*_WITH_CONNECTION, *_SENDER, _deleting(partial), *excluded, f"{source}/", "other:.")
+    return _run_rsync(*_WITH_CONNECTION, *_SENDER, _deletion_option(partial), *excluded, f"{source}/", "other:.")
 
 
 def _pattern(path: str) -> str:
@@ -111,7 +111,7 @@ def _pattern(path: str) -> str:
     return re.sub(r"[*?[\\]", r"\\\g<0>", path) if re.search(r"[*?[]", path) else path
 
 
-def _deleting(partial: bool) -> str:
+def _deletion_option(partial: bool) -> str:
     return "--force" if partial else "--delete"  # with --force, a file can still replace a directory
 
 
@@ -122,15 +122,21 @@ async def has_huge_file(directory: Path) -> bool:
     return bool((await run(["find", directory, "-size", _HUGE, "-print", "-quit"], timeout=600, check=False)).stdout)
 
 
-def receiver(target: Path, *, huge: bool = False, partial: bool = False) -> contextlib.AbstractAsyncContextManager[End]:
+def receiver(
+    target: Path, *, huge: bool = False, partial: bool = False
+) -> contextlib.AbstractAsyncContextManager[RsyncProcess]:
     """Starts the rsync that makes the directory `target` equal to the sender's. It replaces files and never writes into
     them."""
     blocks = () if huge else (f"--block-size={_PAGE_BYTES}",)
-    return _started("rsync", *_RECEIVER, _deleting(partial), *blocks, ".", ".", directory=target, writes_to_socket=True)
+    return _run_rsync(
+        "rsync", *_RECEIVER, _deletion_option(partial), *blocks, ".", ".", directory=target, writes_to_socket=True
+    )
 
 
 @contextlib.asynccontextmanager
-async def _started(*words: str, directory: Path | None = None, writes_to_socket: bool = False) -> AsyncIterator[End]:
+async def _run_rsync(
+    *words: str, directory: Path | None = None, writes_to_socket: bool = False
+) -> AsyncIterator[RsyncProcess]:
     ours, theirs = socket.socketpair()
     with contextlib.ExitStack() as files:
         errors = files.enter_context(tempfile.TemporaryFile())
@@ -151,7 +157,7 @@ async def _started(*words: str, directory: Path | None = None, writes_to_socket:
         try:
             reader, writer = await asyncio.open_connection(sock=ours, limit=CHUNK_BYTES)
             try:
-                yield End(reader, writer, process, errors)
+                yield RsyncProcess(reader, writer, process, errors)
             finally:
                 writer.close()
         finally:

@@ -21,7 +21,7 @@ from swarm.v1.copies_pb2 import (
 )
 from swarm.v1.copies_pb2_grpc import NodeCopiesServicer
 
-from agent.volumes.copies import CopyStore, copied_to
+from agent.volumes.copies import CopyStore, copy_target_ids
 from agent.volumes.replication.comparison.receiver import ComparedCopies
 
 
@@ -67,17 +67,17 @@ class NodeCopiesService(NodeCopiesServicer):
         return CompleteCopiesResponse()
 
     async def Checksum(self, request: ChecksumRequest, context: Any) -> ChecksumResponse:
-        return await self._compared_for(request).checksums(request)
+        return await self._authorize_comparison(request).checksums(request)
 
     async def UpdateComparison(self, request: UpdateComparisonRequest, context: Any) -> ComparisonRecord:
-        compared = self._compared_for(request)
+        compared = self._authorize_comparison(request)
         try:
             return await run_shielded(compared.update(request))
         finally:
             if request.send_again or not request.record.HasField("position"):  # mere progress waits for the next report
                 self.arrived()
 
-    def _compared_for(self, request: ChecksumRequest | UpdateComparisonRequest) -> ComparedCopies:
+    def _authorize_comparison(self, request: ChecksumRequest | UpdateComparisonRequest) -> ComparedCopies:
         start = CopyTransfer.Start(volume=request.volume, generation=request.generation)
         check_sender(self.volumes(), start, current_peer().name, self.node_id)
         if self.compared is None:
@@ -90,7 +90,7 @@ def check_sender(
 ) -> types.Volume:
     """Raises PermissionDenied unless the managers want `receiver` to hold a copy of the volume that `sender` uses."""
     for volume in volumes:
-        if volume.spec.name == start.volume and receiver in copied_to(volume):
+        if volume.spec.name == start.volume and receiver in copy_target_ids(volume):
             if (volume.home.node_id, volume.home.generation) == (sender, start.generation):
                 return volume
             raise PermissionDenied(

@@ -79,7 +79,7 @@ class SetRound:
             await cancel_and_wait(*tasks.values())
         nodes = {id_: target for member in self.members.values() for id_, target in member.targets.items()}
         # A failover takes the newest copy of each volume. So no node with a part of the set may be ahead of one with more.
-        for node_id in sorted(nodes, key=lambda id_: -len(self._sent_to(id_))):
+        for node_id in sorted(nodes, key=lambda id_: -len(self._volumes_sent_to(id_))):
             await self._complete(node_id, nodes[node_id])
 
     @asynccontextmanager
@@ -126,11 +126,11 @@ class SetRound:
                 await self._changed.wait_until(lambda: self._read == self._ready)
             self._thawed.set()
 
-    def _sent_to(self, node_id: str) -> list[str]:
+    def _volumes_sent_to(self, node_id: str) -> list[str]:
         return [name for name, member in self.members.items() if node_id in member.targets]
 
     async def _complete(self, node_id: str, target: CopyTarget) -> None:
-        names = self._sent_to(node_id)
+        names = self._volumes_sent_to(node_id)
         arrived = {
             name: made
             for name in names

@@ -42,7 +42,7 @@ async def snapshots(
         yield paths
 
 
-async def next_label(store: VolumeStore, name: str, freezer: Freezer) -> About:
+async def next_copy_metadata(store: VolumeStore, name: str, freezer: Freezer) -> About:
     """Returns the metadata, with the version, for a copy or backup that begins now. Raises OSError, SwarmError.
 
     The version advances if a container may write to the volume. Containers that died with the host are ignored."""
@@ -50,6 +50,6 @@ async def next_label(store: VolumeStore, name: str, freezer: Freezer) -> About:
     for user in await asyncio.to_thread(store.users, name):
         state = await freezer.runtime.state(user)
         in_use |= store.has_provided(user) or (state is not None and state.phase is not ContainerPhase.EXITED)
-    label = await asyncio.to_thread(store.history.before_copy, name, in_use=in_use)
+    label = await asyncio.to_thread(store.history.version_for_copy, name, in_use=in_use)
     store.swarm.changed()
     return label

@@ -9,7 +9,7 @@ from swarm.basics.clock import seconds_of
 from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL
 from swarm.v1 import types_pb2 as types
 
-from agent.volumes.copies import copied_to
+from agent.volumes.copies import copy_target_ids
 
 if TYPE_CHECKING:  # most hosts send no copies
     from agent.volumes.blocks.patches import Baseline
@@ -48,19 +48,19 @@ class ReplicationState:
     def due(self, volume: types.Volume) -> float:
         """The monotonic time at which the volume's next round of replication is due. NEVER if it needs none, -NEVER if
         it is due now."""
-        targets = frozenset(copied_to(volume))
+        targets = frozenset(copy_target_ids(volume))
         is_settled = volume.home.HasField("leaving_since") and volume.home.leaving_since == self.settled
         if not targets or is_settled or volume.home.conflict:
             return NEVER
         if self.began < self.stopped_at:
             return -NEVER
         if self.too_early or self.problem:
-            return self.rests_until(volume)
+            return self.backoff_ends_at(volume)
         if volume.home.HasField("leaving_since") or not targets <= self.reached or self.began < self.wanted_at:
             return -NEVER
         return self.began + max([seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL, *self.cycles[-1:]])
 
-    def rests_until(self, volume: types.Volume) -> float:
+    def backoff_ends_at(self, volume: types.Volume) -> float:
         """The monotonic time at which the backoff after a failed round ends. -NEVER if there is no backoff.
 
         No round begins earlier, even if another volume of the same copy set is due."""

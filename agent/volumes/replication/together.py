@@ -16,7 +16,7 @@ from agent.volumes.replication.freezing import Frozen
 MAX_WAIT = 5.0  # seconds for which containers stay frozen because of other nodes
 
 
-async def together[T](
+async def capture_with_other_nodes[T](
     capture: Callable[[Frozen], AsyncGenerator[T]], frozen: Frozen, signals: AsyncIterator[object], waits: T
 ) -> AsyncGenerator[T]:
     """Runs `capture` so that its freeze overlaps with those of other nodes, and yields its responses.

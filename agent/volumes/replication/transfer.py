@@ -92,7 +92,10 @@ async def send(
 
     Returns when the other node has everything on its disk. `changing`: files may change meanwhile. Raises SwarmError."""
     try:
-        async with target.connect(patient=True) as channel, _watched(NodeCopiesStub(channel).Receive(), target) as call:
+        async with (
+            target.connect(patient=True) as channel,
+            _watch_call(NodeCopiesStub(channel).Receive(), target) as call,
+        ):
             try:
                 response = await _begin(call, start, target.name)
                 steps.left_out = steps.patched if steps.base and response.patch_base == steps.base else ()
@@ -114,7 +117,7 @@ async def send(
         steps.read.set()
 
 
-class _Watched:
+class _WatchedCall:
     """A gRPC stream that counts its messages, so that a stall can be detected."""
 
     def __init__(self, call: Any) -> None:
@@ -146,11 +149,11 @@ class _Watched:
 
 
 @contextlib.asynccontextmanager
-async def _watched(call: Any, target: CopyTarget) -> AsyncIterator[_Watched]:
+async def _watch_call(call: Any, target: CopyTarget) -> AsyncIterator[_WatchedCall]:
     """Watches a gRPC call for stalls, and cancels it when the block ends.
 
     Raises Unavailable if no message passes for a while, and `target.why_not_wait` gives a reason to abort."""
-    watched, reason = _Watched(call), ""
+    watched, reason = _WatchedCall(call), ""
 
     async def watch() -> None:
         nonlocal reason
@@ -174,7 +177,7 @@ async def _watched(call: Any, target: CopyTarget) -> AsyncIterator[_Watched]:
         call.cancel()
 
 
-async def _begin(call: _Watched, start: CopyTransfer.Start, peer: str) -> CopyTransfer:
+async def _begin(call: _WatchedCall, start: CopyTransfer.Start, peer: str) -> CopyTransfer:
     """Sends the message that starts a pass, and returns the peer's first response."""
     try:
         async with asyncio.timeout(START_TIMEOUT):
@@ -198,7 +201,7 @@ def _peers_error(error: grpc.aio.AioRpcError, peer: str) -> SwarmError:
 
 
 async def _send(
-    call: _Watched, start: CopyTransfer.Start, source: Path, target: CopyTarget, steps: Steps, *, changing: bool
+    call: _WatchedCall, start: CopyTransfer.Start, source: Path, target: CopyTarget, steps: Steps, *, changing: bool
 ) -> int:
     async with rsync.sender(source, partial=steps.partial, left_out=steps.left_out) as end:
         responses = asyncio.create_task(_forward_responses(call, end, target.name))
@@ -209,7 +212,9 @@ async def _send(
                 await responses
                 raise Unavailable(f"{target.name} ended the copy early")
             try:
-                steps.missed_files = await end.wait(_accepted(start) if changing else ()) == rsync.FILES_FAILED
+                steps.missed_files = (
+                    await end.wait(_accepted_exit_codes(start) if changing else ()) == rsync.FILES_FAILED
+                )
             except SwarmError:
                 steps.read.set()
                 await _raise_peers_error(call, responses)
@@ -225,7 +230,7 @@ async def _send(
             await cancel_and_wait(responses, sending)
 
 
-async def _raise_peers_error(call: _Watched, responses: asyncio.Task[None]) -> None:
+async def _raise_peers_error(call: _WatchedCall, responses: asyncio.Task[None]) -> None:
     """Raises the peer's error after our rsync has failed. Returns if the peer has only noticed our failure."""
     with contextlib.suppress(Unavailable, TimeoutError):
         async with asyncio.timeout(START_TIMEOUT):
@@ -234,7 +239,7 @@ async def _raise_peers_error(call: _Watched, responses: asyncio.Task[None]) -> N
             await responses
 
 
-def _accepted(start: CopyTransfer.Start) -> tuple[int, ...]:
+def _accepted_exit_codes(start: CopyTransfer.Start) -> tuple[int, ...]:
     """The exit codes of rsync that are harmless while files change.
 
     Files may always vanish. Other files may fail only before the last pass, because a complete copy has every file that
@@ -243,13 +248,13 @@ def _accepted(start: CopyTransfer.Start) -> tuple[int, ...]:
 
 
 async def _forward(
-    end: rsync.End, call: _Watched, steps: Steps, pace: Callable[[int], Awaitable[None]] | None
+    end: rsync.RsyncProcess, call: _WatchedCall, steps: Steps, pace: Callable[[int], Awaitable[None]] | None
 ) -> int | None:
     """Sends the file list, the patches and then rsync's output. Returns the bytes sent, or None if the call is
     closed."""
     size = 0
     with contextlib.suppress(*_CALL_CLOSED):
-        for chunk in file_lists.packed(steps.listing):
+        for chunk in file_lists.compress_list(steps.listing):
             await call.write(CopyTransfer(versions=chunk))
             size += len(chunk)
         await call.write(CopyTransfer(versions=b"", partial=steps.partial, patches=len(steps.patches or ())))
@@ -257,7 +262,7 @@ async def _forward(
             await call.write(CopyTransfer(patch=patch))
             size += patch.ByteSize()
         while data := await end.read():
-            message = _packed(data)
+            message = _compress_if_sparse(data)
             await call.write(message)
             size += (length := message.ByteSize())
             if pace is not None:
@@ -267,7 +272,7 @@ async def _forward(
     return None
 
 
-def _packed(data: bytes) -> CopyTransfer:
+def _compress_if_sparse(data: bytes) -> CopyTransfer:
     """A message with the data, compressed if a sample of it is mostly zeros. rsync sends holes as zeros."""
     sample = data[::251]
     if 2 * sample.count(0) < len(sample):
@@ -275,7 +280,7 @@ def _packed(data: bytes) -> CopyTransfer:
     return CopyTransfer(packed=zlib.compress(data, 1))
 
 
-def _unpacked(message: CopyTransfer) -> bytes:
+def _decompress_message(message: CopyTransfer) -> bytes:
     """The data of a message, decompressed if necessary. Raises InvalidArgument."""
     try:
         return message.data or zlib.decompressobj().decompress(message.packed, 2 * rsync.CHUNK_BYTES)
@@ -283,7 +288,7 @@ def _unpacked(message: CopyTransfer) -> bytes:
         raise InvalidArgument(f"a chunk of the copy is damaged: {error}") from error
 
 
-async def _forward_responses(call: _Watched, end: rsync.End, peer: str) -> None:
+async def _forward_responses(call: _WatchedCall, end: rsync.RsyncProcess, peer: str) -> None:
     """Passes the peer's bytes on to rsync until the call is closed. Raises the peer's error."""
     try:
         while (response := await call.read()) is not grpc.aio.EOF:
@@ -320,9 +325,9 @@ async def receive(
                 end = await receiving.enter_async_context(rsync.receiver(target, huge=huge, partial=listing.partial))
             except SwarmError:
                 yield CopyTransfer(end=True)
-                await _wait_for_sender(_skip(requests))
+                await _wait_for_sender(_discard_requests(requests))
                 raise
-            async with receiving, contextlib.aclosing(_take(copies, start, requests, end)) as responses:
+            async with receiving, contextlib.aclosing(_relay_to_rsync(copies, start, requests, end)) as responses:
                 async for response in responses:
                     yield response
             await copies.finish(start, partial=listing.partial)
@@ -333,8 +338,8 @@ async def receive(
             raise
 
 
-async def _take(
-    copies: CopyStore, start: CopyTransfer.Start, requests: AsyncIterator[CopyTransfer], end: rsync.End
+async def _relay_to_rsync(
+    copies: CopyStore, start: CopyTransfer.Start, requests: AsyncIterator[CopyTransfer], end: rsync.RsyncProcess
 ) -> AsyncGenerator[CopyTransfer]:
     """Connects the receiving rsync with the sender, until both ends have succeeded."""
     feed = _Feed(end, partial(copies.free_space, start.volume))
@@ -353,7 +358,7 @@ async def _take(
         except SwarmError:
             await _wait_for_sender(feeding)
             raise
-        if not await feeding or code not in (0, *_accepted(start)):
+        if not await feeding or code not in (0, *_accepted_exit_codes(start)):
             raise stopped
     finally:
         await cancel_and_wait(feeding, watching)
@@ -365,7 +370,7 @@ async def _wait_for_sender(reading: Awaitable[object]) -> None:
         await asyncio.wait_for(reading, STOP_TIMEOUT)
 
 
-async def _skip(requests: AsyncIterator[CopyTransfer]) -> None:
+async def _discard_requests(requests: AsyncIterator[CopyTransfer]) -> None:
     async for _ in requests:
         pass
 
@@ -397,7 +402,7 @@ class _Feed:
     """Passes the sender's bytes on to the receiving rsync. It kills rsync before that uses the space that is reserved
     on the disk."""
 
-    def __init__(self, end: rsync.End, free_space: Callable[[], Awaitable[float]]) -> None:
+    def __init__(self, end: rsync.RsyncProcess, free_space: Callable[[], Awaitable[float]]) -> None:
         self.problem: SwarmError | None = None  # why rsync was killed
         self._end, self._free_space = end, free_space
         self._checking = asyncio.Lock()
@@ -411,7 +416,7 @@ class _Feed:
                     return True
                 await self._check()
                 try:
-                    await self._end.write(_unpacked(request))
+                    await self._end.write(_decompress_message(request))
                 except InvalidArgument as error:
                     self._fail(error)
         except BaseException:

@@ -58,7 +58,7 @@ def _running_task(snapshot: Snapshot) -> types.Task:
         raise FailedPrecondition(
             "Charts and alerts need Prometheus. An administrator starts it with `swarmctl monitoring enable`."
         )
-    for task in snapshot.heard_tasks(service.id):
+    for task in snapshot.tasks_except_on_silent_nodes(service.id):
         if is_live(task) and task.status.state == types.TASK_STATE_RUNNING and task.node_id in snapshot.nodes:
             return task
     raise FailedPrecondition(

@@ -17,7 +17,7 @@ from orchestrator.core.queries.lookup import find_node, find_service, name_of_ta
 from orchestrator.core.queries.scraping import scraping_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.teams.sight import Sight, seen_by
+from orchestrator.core.teams.sight import Sight, visible_snapshot
 from orchestrator.monitoring.panels import definitions, model
 
 MAX_FAILURES = 5
@@ -66,7 +66,7 @@ def scope_of(snapshot: Snapshot, caller: Peer, request: DashboardRequest, since:
     type_ = request.type or "swarm"
     if type_ not in definitions.BY_TYPE:
         raise InvalidArgument(f"there is no dashboard {type_!r}; choose one of {', '.join(definitions.BY_TYPE)}")
-    panels, seen, sight = definitions.BY_TYPE[type_], seen_by(snapshot, caller), Sight(snapshot, caller)
+    panels, seen, sight = definitions.BY_TYPE[type_], visible_snapshot(snapshot, caller), Sight(snapshot, caller)
     if is_team_member(caller):
         panels = panels.for_members()
     if type_ == "swarm":

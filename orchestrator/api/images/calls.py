@@ -17,9 +17,9 @@ from orchestrator.core.images import catalog, publishing
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.store.threads import in_thread
-from orchestrator.core.teams.builds import may_build_on, rights_of
-from orchestrator.core.teams.sight import seen_by
+from orchestrator.core.store.threads import run_scan
+from orchestrator.core.teams.builds import allowed_build_nodes, rights_of
+from orchestrator.core.teams.sight import visible_snapshot
 from orchestrator.core.teams.sources import check_published
 
 _IMAGE_ID = re.compile(r"sha256:[0-9a-f]{64}")
@@ -49,7 +49,7 @@ class ImageCalls(Calls):
             variant.image_id = source.image_id  # the caller decides what the names mean, and never a node
             variants.append(variant)
         offered = publishing.image_of(variants)
-        offered.bases.extend(publishing.own_bases(self.store.snapshot(), request.bases))
+        offered.bases.extend(publishing.base_digests(self.store.snapshot(), request.bases))
         warnings = publishing.hiding_warnings(self._seen(), names)
         warnings += publishing.unpinned_warnings(self._seen(), names)
         written = await self._write(
@@ -89,18 +89,20 @@ class ImageCalls(Calls):
         caller = current_peer()
 
         def show(whole: Snapshot) -> messages.ListPublishedImagesResponse:
-            snapshot = seen_by(whole, caller)
+            snapshot = visible_snapshot(whole, caller)
             images, token = page(catalog.table(snapshot), _order, request.page_size, request.page_token)
             listed = [_listed(snapshot, image) for image in images]
             return messages.ListPublishedImagesResponse(images=listed, next_page_token=token)
 
         if request.filters or request.stale:
             raise InvalidArgument("the list of the swarm's images takes no filters, and cannot be stale")
-        return await in_thread(await self._read(), show)
+        return await run_scan(await self._read(), show)
 
     async def ListImageHosts(self, request: ListImageHostsRequest, context: Context) -> ListImageHostsResponse:
         caller = current_peer()
-        return await in_thread(await self._read(), lambda state: image_hosts(may_build_on(state, caller), request))
+        return await run_scan(
+            await self._read(), lambda state: image_hosts(allowed_build_nodes(state, caller), request)
+        )
 
 
 def _order(image: types_pb2.Image) -> tuple[str, str]:
@@ -108,14 +110,14 @@ def _order(image: types_pb2.Image) -> tuple[str, str]:
 
 
 def _listed(snapshot: Snapshot, image: types_pb2.Image) -> messages.PublishedImage:
-    listed = messages.PublishedImage(image=image, used_as=catalog.used_as(snapshot, image))
+    listed = messages.PublishedImage(image=image, used_as=catalog.name_in_use(snapshot, image))
     for variant in image.variants:
         holders = sorted(map(node_name, catalog.live_holders(snapshot, variant)))
         nodes = (snapshot.nodes.get(holder.node_id) for holder in variant.holders if holder.confirmed)
         down = sorted(node_name(node) for node in nodes if node and node.status.state != types_pb2.NODE_STATE_READY)
         listed.variants.add(image_id=variant.image_id, holders=holders, down_holders=down)
     for service in catalog.services_of(snapshot, image):
-        (listed.services if catalog.runs(snapshot, service, image) else listed.rollback_services).append(
+        (listed.services if catalog.service_uses_image(snapshot, service, image) else listed.rollback_services).append(
             service.spec.name
         )
     return listed

@@ -81,7 +81,7 @@ class HostImages:
         """An image on a manager's host. It gets no name in the swarm, so the registry decides again when it is back.
 
         If the registry `refused` access, an image that was pulled with other credentials does not count."""
-        if not catalog.takes_names(self.snapshot):
+        if not catalog.can_publish_names(self.snapshot):
             return None
         variant, _, _ = await newest_named(
             self.snapshot, reference, self.channel, pulled=not refused, rights=self.rights

@@ -25,8 +25,14 @@ from orchestrator.api.forwarding.channels import agent_address
 from orchestrator.api.nodes.agents import AgentChannel, map_limited
 from orchestrator.core.images import catalog
 from orchestrator.core.images.tracker import Advice, Key, Tracker, period_for
-from orchestrator.core.images.tracker_rights import is_alike, likely_holders, may_have, variant_for, with_indexes
-from orchestrator.core.queries.advice import reference
+from orchestrator.core.images.tracker_rights import (
+    digest_and_its_indexes,
+    has_same_architecture,
+    likely_holders,
+    may_fetch_image,
+    variant_for,
+)
+from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.failover_images import services_needing
@@ -164,7 +170,9 @@ class TrackerService(ImageTrackerServicer):
             snapshot = self.snapshot()
             variant = variant_for(snapshot, node, key.digest)
             nodes = [
-                each for each in snapshot.nodes if catalog.can_send(each) and (any_architecture or is_alike(each, node))
+                each
+                for each in snapshot.nodes
+                if catalog.can_send(each) and (any_architecture or has_same_architecture(each, node))
             ]
             task = asyncio.create_task(self._search(key, variant.image_id if variant else key.digest, nodes))
             task.add_done_callback(lambda _: self._wake())
@@ -188,7 +196,7 @@ class TrackerService(ImageTrackerServicer):
         self, request: messages.ResolveImageNameRequest, context: Any
     ) -> messages.ResolveImageNameResponse:
         snapshot, node = self.snapshot(), self._member(current_peer().name)
-        if not catalog.takes_names(snapshot) or not swarm_name(request.reference):
+        if not catalog.can_publish_names(snapshot) or not swarm_name(request.reference):
             return messages.ResolveImageNameResponse()
         digest = parse_image_reference(request.reference).digest
         image = catalog.by_digest(snapshot, digest) if digest else catalog.by_name(snapshot, request.reference)
@@ -222,14 +230,14 @@ class TrackerService(ImageTrackerServicer):
 
     def _may_have(self, node: Node, digest: str) -> bool:
         permitted = self.clock.monotonic() < self._permits.get(node.id, 0.0)
-        return may_have(self.snapshot(), node, digest, permitted=permitted) or any(
+        return may_fetch_image(self.snapshot(), node, digest, permitted=permitted) or any(
             self._failover_services(node, digest)
         )
 
     def _failover_services(self, node: Node, digest: str) -> Iterator[str]:
         """The ids of the services for whose failover the node needs the image."""
         snapshot = self.snapshot()
-        return services_needing(snapshot, node, with_indexes(snapshot, digest))
+        return services_needing(snapshot, node, digest_and_its_indexes(snapshot, digest))
 
     def _can_send(self, node_id: str) -> bool:
         node = self.snapshot().nodes.get(node_id)
@@ -278,5 +286,5 @@ def _is_news(response: messages.ImageAdvice) -> bool:
 def _refusal(snapshot: Snapshot, node: Node, image: str) -> str:
     return (
         "it is one of the swarm's own images, and a worker gets only those of its tasks; "
-        f"run `swarmctl image pull {image} --node {reference(snapshot, node)}` as an administrator"
+        f"run `swarmctl image pull {image} --node {node_reference(snapshot, node)}` as an administrator"
     )

@@ -23,7 +23,7 @@ from orchestrator.core.images import trust
 from orchestrator.core.images.trust import ImageUse
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, kinds
-from orchestrator.core.store.threads import in_thread
+from orchestrator.core.store.threads import run_scan
 
 log = logging.getLogger(__name__)
 
@@ -74,7 +74,7 @@ class TrustCalls(Calls):
         snapshot = self.store.snapshot()
         if not trust.has_rules(snapshot) or self.store.written_by(request_id) is not None:
             return []
-        return await self._admit_images(trust.added_by(snapshot, await in_thread(snapshot, decide, about=about)))
+        return await self._admit_images(trust.images_added_by(snapshot, await run_scan(snapshot, decide, about=about)))
 
     async def verify_needed_images(self) -> None:
         """Verifies what was deployed before its rule, for `status` and for automatic rollbacks. Runs until cancelled."""
@@ -89,7 +89,7 @@ class TrustCalls(Calls):
                     due.clear()
 
     async def _verify_due(self, due: dict[str, float]) -> None:
-        violations, unused = await in_thread(self.store.snapshot(), self._survey)
+        violations, unused = await run_scan(self.store.snapshot(), self._survey)
         await self.transactions.commit_in_parts(unused)
         for id_ in due.keys() - violations.keys():
             del due[id_]
@@ -102,7 +102,7 @@ class TrustCalls(Calls):
 
     def _survey(self, snapshot: Snapshot) -> tuple[dict[str, ImageUse], list[Change]]:
         """The images to verify, and the removals of unused results."""
-        uses = [use for use in trust.needed(snapshot) if use.is_verifiable] if trust.has_rules(snapshot) else []
+        uses = [use for use in trust.needed_images(snapshot) if use.is_verifiable] if trust.has_rules(snapshot) else []
         needed, oldest = {trust.id_of(snapshot, use) for use in uses}, self.clock.wall() - KEEP_UNUSED
         return {trust.id_of(snapshot, use): use for use, _, _ in trust.violations(snapshot, uses)}, [
             Remove(kinds.VERIFIED_IMAGE, each.id)

@@ -12,7 +12,7 @@ from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.identity.named_proxies import note_removal
 from orchestrator.core.identity.revocation import revoke
-from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.refusals import why_not_remove
@@ -54,7 +54,7 @@ def remove_node(
     name = node_name(node)
     if _is_manager(node) or node.role == types_pb2.NODE_ROLE_MANAGER:
         if not force:
-            demote = swarmctl("node demote {}", reference(snapshot, node))
+            demote = swarmctl("node demote {}", node_reference(snapshot, node))
             raise FailedPrecondition(f'node "{name}" is a manager; demote it first with `{demote}`, or use --force')
         if any(member.member.node_id == node.id for member in status.members):
             check_quorum_without(node, status, snapshot, doing="removing")
@@ -76,7 +76,7 @@ def check_can_lead(snapshot: Snapshot, node: types_pb2.Node, status: ConsensusSt
     name = node_name(node)
     if not _is_manager(node):
         raise FailedPrecondition(
-            f'node "{name}" is a worker; promote it first with `swarmctl node promote {reference(snapshot, node)}`'
+            f'node "{name}" is a worker; promote it first with `swarmctl node promote {node_reference(snapshot, node)}`'
         )
     member = next((member for member in status.members if member.member.node_id == node.id), None)
     if member is None or member.learner:

@@ -37,9 +37,9 @@ from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.events import task_attributes
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.store.threads import in_thread
+from orchestrator.core.store.threads import run_scan
 from orchestrator.core.teams.admission import check_opening
-from orchestrator.core.teams.sight import seen_by
+from orchestrator.core.teams.sight import visible_snapshot
 
 log = logging.getLogger(__name__)
 
@@ -140,7 +140,7 @@ class InsideService(InsideServicer):
         """The running tasks that the references mean, or all running tasks if there are no references."""
         if not references:
             seen = self._seen().tasks
-            return await in_thread(self.store.snapshot(), lambda _: list(filter(_runs, seen)))
+            return await run_scan(self.store.snapshot(), lambda _: list(filter(_runs, seen)))
         found: dict[str, types_pb2.Task] = {}
         for reference in references:
             first = await self._task(reference)
@@ -190,7 +190,7 @@ class InsideService(InsideServicer):
             return inside.LookResponse(notices=[notice])
 
     def _seen(self) -> Snapshot:
-        return seen_by(self.store.snapshot(), current_peer())
+        return visible_snapshot(self.store.snapshot(), current_peer())
 
     async def _task(self, reference: str, *, any_state: bool = False) -> types_pb2.Task:
         """The task that a reference means. If `any_state` is set, it need not run."""

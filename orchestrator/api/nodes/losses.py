@@ -8,13 +8,13 @@ from swarm.specs.scheduling.schedules import show_time
 from swarm.v1.control_pb2 import STAY_CAUSE_GLOBAL
 from swarm.v1.types_pb2 import Node
 
-from orchestrator.core.images.catalog import kept_only_on
+from orchestrator.core.images.catalog import images_only_on
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.failover import successor_copy
-from orchestrator.core.volumes.members import quorum_using, why_needed
-from orchestrator.core.volumes.node_data import NodeData, data_of_node, listed
+from orchestrator.core.volumes.members import quorum_using, why_quorum_needs_volume
+from orchestrator.core.volumes.node_data import NodeData, data_of_node, describe_data
 
 _WAYS = "`swarmctl status` names the ways out"
 _TO_REPLACE_MEMBER = "`swarmctl status` says how to replace that member"
@@ -23,22 +23,22 @@ _TO_REPLACE_MEMBER = "`swarmctl status` says how to replace that member"
 def removal_warnings(snapshot: Snapshot, node: Node) -> Iterator[str]:
     """A sentence for each volume or directory that services need, one for each kind of the others, and one for each image."""
     name, found = node_name(node), data_of_node(snapshot, node)
-    for image, digest in kept_only_on(snapshot, {node.id}):
+    for image, digest in images_only_on(snapshot, {node.id}):
         yield f'image {image}@{digest[7:19]} was kept only on node "{name}"; build or push it again if it is still needed'
     yield from (_outlook(snapshot, each) for each in found if each.services)
     if replaced := [each for each in found if each.is_superseded]:
-        yield f'only node "{name}" had the replaced contents of {listed(replaced)}'
+        yield f'only node "{name}" had the replaced contents of {describe_data(replaced)}'
     unused = [each for each in found if not each.services and not each.is_superseded]
     if idle := [each for each in unused if not each.is_elsewhere]:
-        yield f'only node "{name}" had {listed(idle)}, which no service uses now'
+        yield f'only node "{name}" had {describe_data(idle)}, which no service uses now'
     if idle := [each for each in unused if each.is_elsewhere]:
-        yield f"only copies or backups are left of {listed(idle)}, which no service uses now"
+        yield f"only copies or backups are left of {describe_data(idle)}, which no service uses now"
 
 
 def only_here(snapshot: Snapshot, node: Node) -> str:
     """Names all that exists only on the node. Empty if there is nothing."""
-    data = listed([each for each in data_of_node(snapshot, node) if not each.is_elsewhere])
-    images = sorted({name for name, _ in kept_only_on(snapshot, {node.id})})
+    data = describe_data([each for each in data_of_node(snapshot, node) if not each.is_elsewhere])
+    images = sorted({name for name, _ in images_only_on(snapshot, {node.id})})
     if not images:
         return data
     named = f"the {'images' if len(images) > 1 else 'image'} {some_of(images)}"
@@ -57,5 +57,6 @@ def _outlook(snapshot: Snapshot, data: NodeData) -> str:
     if data.is_elsewhere:
         return f'the tasks of volume "{name}" wait: only older contents are left; {_WAYS}'
     if quorum_using(snapshot, volume):
-        return f'service "{services}" loses its volume {name}; {why_needed(snapshot, volume) or _TO_REPLACE_MEMBER}'
+        advice = why_quorum_needs_volume(snapshot, volume) or _TO_REPLACE_MEMBER
+        return f'service "{services}" loses its volume {name}; {advice}'
     return f'service "{services}" waits for its volume {name}; {_WAYS}'

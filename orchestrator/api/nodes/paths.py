@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.nodes.agents import call_agents
 from orchestrator.core.queries.addresses import lost_address
-from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.network.paths import PROXY, PUBLISHED, Path
 
@@ -52,7 +52,7 @@ def _paths(snapshot: Snapshot, chosen: Collection[str], partners: Mapping[str, S
     ingress = [port for one in serving for port in one.published_ports if port.mode != types.PUBLISH_MODE_HOST]
     cluster = snapshot.cluster or types.Cluster()
     # Behind outer load balancers, the ports may be open to these alone.
-    has_public_proxies = bool(all_routed(snapshot)) and not cluster.spec.proxy.trusted
+    has_public_proxies = bool(services_with_routes(snapshot)) and not cluster.spec.proxy.trusted
     for sender, others in partners.items():
         if not nodes[sender].behind_nat:  # calls from and to such nodes use the mesh, which has its own probes
             direct = (other for other in others if not nodes[other].behind_nat)

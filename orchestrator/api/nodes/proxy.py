@@ -29,8 +29,8 @@ from orchestrator.core.images import catalog
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.teams.builds import admitted_request, may_build_on
-from orchestrator.core.teams.sources import limited_build
+from orchestrator.core.teams.builds import admitted_request, allowed_build_nodes
+from orchestrator.core.teams.sources import limit_build_request
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +44,7 @@ def chosen_node(snapshot: Snapshot, reference: str, service: str, caller: Peer) 
     if reference:
         return find_node(snapshot, reference)
     if service == _IMAGES:
-        return build_host(may_build_on(snapshot, caller))
+        return build_host(allowed_build_nodes(snapshot, caller))
     names = some_of(sorted(map(node_name, snapshot.nodes)))
     raise InvalidArgument(f"containers belong to one host, and this one is no node; choose with --node: {names}")
 
@@ -90,7 +90,7 @@ class NodeCalls(grpc.GenericRpcHandler):
             if called == _CREATE:
                 _check_version(node, first)
             if caller.followed_stack and called == _IMAGES + "Solve":
-                first = limited_build(self._snapshot(), caller, first)
+                first = limit_build_request(self._snapshot(), caller, first)
             if is_team_member(caller):
                 first = admitted_request(self._snapshot(), caller.deploys, node, called.removeprefix(_IMAGES), first)
             log.info("%s: %s on node %s", current_peer().name, target, node_name(node))

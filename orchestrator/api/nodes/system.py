@@ -45,11 +45,11 @@ from orchestrator.core.queries.standby import may_serve_original
 from orchestrator.core.queries.tunnels import has_ipv6_tunnel, has_keys, tunnel_address
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.tables import node_name
-from orchestrator.features.findings.cluster.addresses import if_moved, to_regain_address
+from orchestrator.features.findings.cluster.addresses import advice_for_changed_address, advice_for_lost_address
 from orchestrator.features.findings.cluster.fitness import unfit_finding
-from orchestrator.features.findings.cluster.managers import has_expired, way_back
-from orchestrator.features.findings.cluster.silence import address_to_examine, advice_for
-from orchestrator.features.findings.network.encryption import inability
+from orchestrator.features.findings.cluster.managers import advice_for_unreachable_node, has_expired
+from orchestrator.features.findings.cluster.silence import address_to_examine, advice_for_silence
+from orchestrator.features.findings.network.encryption import cannot_encrypt_finding
 from orchestrator.features.findings.network.paths import MESH_PORTS, path_findings
 
 if TYPE_CHECKING:
@@ -182,14 +182,14 @@ class SystemService(SystemServicer):
         address = join_address(node.description.address, node.description.agent_port or AGENT_PORT)
         advice = f"start swarmd there, or let all nodes reach {address} (TCP)"
         if not takes_calls(node):
-            advice += if_moved(self._store.snapshot(), node)
+            advice += advice_for_changed_address(self._store.snapshot(), node)
         if has_left(node):
             advice = swarmctl("node rm {}", node.id)
         elif answered.missing and (silence := await self._why_silent(node)):
-            advice = advice_for(silence)
+            advice = advice_for_silence(silence)
         elif has_expired(node, asked):
-            advice = way_back(node, asked)
-        elif remedy := to_regain_address(self._store.snapshot(), node):
+            advice = advice_for_unreachable_node(node, asked)
+        elif remedy := advice_for_lost_address(self._store.snapshot(), node):
             advice = f"its host has lost its address: {remedy}"
         elif node.behind_nat:
             advice = f"start swarmd there, or let it reach {MESH_PORTS} of the other hosts"
@@ -246,7 +246,7 @@ class SystemService(SystemServicer):
         mtu = (snapshot.cluster.mesh.path_mtu or SMALLEST_PATH_MTU) - WIREGUARD_OVERHEAD
         received = await self._exchange(snapshot, peers, addresses, snapshot.cluster.spec.data_path_port, mesh_mtu=mtu)
         findings = [
-            *filter(None, (inability(snapshot, nodes[id_]) for id_ in chosen)),
+            *filter(None, (cannot_encrypt_finding(snapshot, nodes[id_]) for id_ in chosen)),
             *path_findings(snapshot, closed_mesh_paths(received)),
         ]
         for finding in findings:

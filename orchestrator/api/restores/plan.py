@@ -21,12 +21,12 @@ from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.backups.sets import volumes_with_backups
 from orchestrator.core.volumes.contents import awaited_node
-from orchestrator.core.volumes.copies import can_receive, can_run, demands_on, rank
-from orchestrator.core.volumes.homes import copies_of, is_lost, report_of, to_allow_users, users_of
+from orchestrator.core.volumes.copies import can_receive, can_run, demands_on, rank_copy_nodes
+from orchestrator.core.volumes.homes import command_to_allow_node_for_users, copies_of, is_lost, report_of, users_of
 from orchestrator.core.volumes.members import MemberSlot, member_using, volumes_by_quorum
 from orchestrator.core.volumes.slots import has_single_slot
 from orchestrator.core.volumes.usage import holders_of, services_using
-from orchestrator.features.delivery.releases.contents import captured, drift, stack_of
+from orchestrator.features.delivery.releases.contents import capture_stack, drift, stack_of
 from orchestrator.stacks.states import has_served
 
 
@@ -80,7 +80,7 @@ def needs_promotion(snapshot: Snapshot, volume: Volume) -> bool:
 
 def differs(snapshot: Snapshot, release: Release) -> bool:
     """Whether the stack has other specs than this release."""
-    return any(drift(stack_of(snapshot, release), captured(snapshot, release.stack)))
+    return any(drift(stack_of(snapshot, release), capture_stack(snapshot, release.stack)))
 
 
 def _used_volumes(snapshot: Snapshot, stack: str) -> list[str]:
@@ -123,7 +123,7 @@ def _candidates(snapshot: Snapshot, former: str, volumes: Sequence[Volume]) -> l
 
     Copies are all that is left of the volumes without backups, which come first in `volumes`."""
     with_copies = [copy.node for volume in volumes for copy in copies_of(snapshot, volume)]
-    return [*filter(None, [snapshot.nodes.get(former)]), *with_copies, *rank(snapshot, volumes[-1], ())]
+    return [*filter(None, [snapshot.nodes.get(former)]), *with_copies, *rank_copy_nodes(snapshot, volumes[-1], ())]
 
 
 def _first_fit(snapshot: Snapshot, nodes: Sequence[Node], volumes: Sequence[Volume]) -> Node:
@@ -132,7 +132,10 @@ def _first_fit(snapshot: Snapshot, nodes: Sequence[Node], volumes: Sequence[Volu
     able, names = list(filter(can_receive, nodes)), some_of([each.spec.name for each in volumes])
     if fit := next((node for node in able if can_run(node, demands)), None):
         return fit
-    allow = next(filter(None, (to_allow_users(snapshot, each, node) for node in able[:1] for each in volumes)), "")
+    allow = next(
+        filter(None, (command_to_allow_node_for_users(snapshot, each, node) for node in able[:1] for each in volumes)),
+        "",
+    )
     advice = f", or add --keep-release after: {allow}" if allow else ""
     raise FailedPrecondition(f"no node can take {names} and run its tasks; add a node that can{advice}")
 

@@ -17,7 +17,7 @@ from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.services.images import ask_registry
 from orchestrator.api.services.port_conflicts import check_ports_free
 from orchestrator.core.images import catalog
-from orchestrator.core.images.trust import ImageUse, added_by_specs, default_registry, uses_of
+from orchestrator.core.images.trust import ImageUse, default_registry, images_added_by_specs, uses_of
 from orchestrator.core.store import Snapshot
 
 type Resolve = Callable[[str, str], Awaitable[ResolveImageResponse]]  # as `Calls.resolve`
@@ -29,7 +29,7 @@ async def start_warnings(
     """Warnings about images and ports that may keep these specs from starting.
 
     Registries and nodes are asked only about the images and ports that the services do not have now."""
-    outside = [use for use in added_by_specs(snapshot, specs) if not use.in_swarm]
+    outside = [use for use in images_added_by_specs(snapshot, specs) if not use.in_swarm]
     asked = await asyncio.gather(
         _taken_port(snapshot, specs, channel), *(_unavailable(snapshot, use, resolve) for use in outside)
     )

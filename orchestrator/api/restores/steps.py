@@ -15,9 +15,9 @@ from swarm.v1.types_pb2 import Rewind, Service, Volume
 
 from orchestrator.api.restores.plan import differs, needs_promotion
 from orchestrator.api.volumes.promotion import promote
-from orchestrator.core.controllers.modes.stopped import starts_at, with_stopped
-from orchestrator.core.objects.backups import rewound
-from orchestrator.core.queries.restores import is_stopping, stopped_for
+from orchestrator.core.controllers.modes.stopped import restore_stop_expires_at, with_stopped
+from orchestrator.core.objects.backups import record_rewind
+from orchestrator.core.queries.restores import is_awaited_by_restore, services_stopped_by_restore
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, merge_changes
@@ -42,7 +42,7 @@ def stop(snapshot: Snapshot, stack: Stack) -> Commits:
     Those that a user has stopped stay so."""
     changes: list[Change] = []
     for service in affected(snapshot, stack):
-        if not service.stopped or starts_at(service) is not None:
+        if not service.stopped or restore_stop_expires_at(service) is not None:
             changed = with_stopped(service, True)
             changed.restore_stop.stack = stack.spec.name
             changes.append(Update(changed))
@@ -54,7 +54,7 @@ def have_stopped(snapshot: Snapshot, stack: Stack) -> bool:
     for service in affected(snapshot, stack):
         if not service.stopped:
             raise Conflict(f"another command has started service {service.spec.name}")
-        if any(is_stopping(snapshot, task) for task in snapshot.tasks.of_service(service.id)):
+        if any(is_awaited_by_restore(snapshot, task) for task in snapshot.tasks.of_service(service.id)):
             return False
     return True
 
@@ -101,7 +101,7 @@ def replaced(snapshot: Snapshot, stack: Stack, name: str, kept_as: str, now: flo
     changed = copy_of(stack)
     entry = next(each for each in changed.restore.volumes if each.name == name)
     entry.is_replaced, entry.kept_as = True, kept_as
-    return [[Update(changed), *rewound(snapshot, name, Rewind(to=entry.contents_at, at=timestamp(now)))]]
+    return [[Update(changed), *record_rewind(snapshot, name, Rewind(to=entry.contents_at, at=timestamp(now)))]]
 
 
 def begin_starting(stack: Stack) -> Commits:
@@ -151,7 +151,7 @@ def resume(snapshot: Snapshot, stack: Stack) -> Commits:
     """Starts the services again, as long as no volume has changed."""
     if stack.restore.stage != StackRestore.STAGE_FETCHING:
         return []
-    return [[Update(with_stopped(each, False)) for each in stopped_for(snapshot, stack)]]
+    return [[Update(with_stopped(each, False)) for each in services_stopped_by_restore(snapshot, stack)]]
 
 
 def give_up(snapshot: Snapshot, stack: Stack, error: SwarmError) -> Commits:

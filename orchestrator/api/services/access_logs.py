@@ -8,9 +8,9 @@ from swarm.v1.node_pb2 import AccessFilter
 from orchestrator.api.services.logs import LogStream, NodeLogs
 from orchestrator.core.queries.lookup import find_service
 from orchestrator.core.queries.proxies import proxy_nodes
-from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.store import Snapshot
-from orchestrator.core.teams.sight import seen_routed
+from orchestrator.core.teams.sight import visible_routed_services
 
 
 class AccessLogStream(LogStream):
@@ -27,7 +27,7 @@ class AccessLogStream(LogStream):
         return [line for line in lines if sees_all or line.source.notice or line.source.task_id in self._names]
 
     def _new_readers(self, snapshot: Snapshot) -> list[NodeLogs]:
-        routed = seen_routed(snapshot, self.caller)
+        routed = visible_routed_services(snapshot, self.caller)
         self._names.update((service.id, service.spec.name) for service in routed)
         new = [node.id for node in proxy_nodes(snapshot) if node.id not in self._begun]
         self._begun.update(new)
@@ -44,7 +44,7 @@ def _filter(snapshot: Snapshot, reference: str) -> AccessFilter:
     domain = reference.lower().removeprefix("https://").removesuffix("/")
     if "/" in domain:
         raise InvalidArgument(f"access logs are chosen by domain or service, not by path; write {domain.split('/')[0]}")
-    served = {route.domain for service in all_routed(snapshot) for route in service.spec.routes}
+    served = {route.domain for service in services_with_routes(snapshot) for route in service.spec.routes}
     if served & {domain, f"*.{domain.partition('.')[2]}"}:
         return AccessFilter(domain=domain)
     try:

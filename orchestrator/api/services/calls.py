@@ -41,27 +41,27 @@ from orchestrator.api.volumes import moves as moving
 from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.controllers.stall_reason import SLOW
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.images.catalog import similar_name, takes_names
+from orchestrator.core.images.catalog import can_publish_names, similar_name
 from orchestrator.core.images.publishing import publish
-from orchestrator.core.images.trust import added_to
+from orchestrator.core.images.trust import images_added_to
 from orchestrator.core.objects.logins import with_service_login
 from orchestrator.core.objects.networks import create_network
 from orchestrator.core.queries.lookup import find_service
 from orchestrator.core.services import changes as services
-from orchestrator.core.services.canaries import as_promoted
-from orchestrator.core.services.closed_paths import closed_notes
-from orchestrator.core.services.declarations.labels import check_switches
+from orchestrator.core.services.canaries import with_canary_spec
+from orchestrator.core.services.closed_paths import describe_closed_paths
+from orchestrator.core.services.declarations.labels import check_boolean_labels
 from orchestrator.core.services.edits import forget_undone_failure, note_failure
 from orchestrator.core.services.gate import Admitted
-from orchestrator.core.services.replica_checks import check_replica_volumes, with_stand_ins
-from orchestrator.core.services.routes import check_routes, check_secrets, release_routes
+from orchestrator.core.services.replica_checks import check_replica_volumes, snapshot_with_specs
+from orchestrator.core.services.routes import check_routes, check_secrets, take_routes_from_stack
 from orchestrator.core.services.update_defaults import effective_update, has_safe_defaults
 from orchestrator.core.store import Change, Snapshot
-from orchestrator.core.store.threads import in_thread
+from orchestrator.core.store.threads import run_scan
 from orchestrator.core.teams.builds import rights_of
-from orchestrator.core.teams.sight import seen_by, seen_service_ids
-from orchestrator.core.volumes.emptying import emptied, left_between, replacements
-from orchestrator.features.findings.routes.proxies import missing_proxies
+from orchestrator.core.teams.sight import visible_service_ids, visible_snapshot
+from orchestrator.core.volumes.emptying import mounts_left_by_change, replacements, replacements_losing_files
+from orchestrator.features.findings.routes.proxies import missing_proxy_findings
 
 COMPARE_INTERVAL = 1.0  # seconds between two readings of the proxies for one watcher
 RELEASE_INTERVAL = 1.0  # seconds between two looks at the release for which a watcher waits
@@ -76,7 +76,7 @@ def _check_login(request: SpecRequest) -> None:
 
 def _released(snapshot: Snapshot, request: SpecRequest) -> Snapshot:
     """The state in which the routes that the request takes are free."""
-    return snapshot.with_changes(release_routes(snapshot, request.spec)) if request.take_routes else snapshot
+    return snapshot.with_changes(take_routes_from_stack(snapshot, request.spec)) if request.take_routes else snapshot
 
 
 class ServiceCalls(TrustCalls):
@@ -97,7 +97,7 @@ class ServiceCalls(TrustCalls):
                 await self._pin(request.routed, self.store.snapshot().services.by_name(spec.name))
                 if may_share_volume(spec):
                     snapshot = self.store.snapshot()
-                    check_replica_volumes(snapshot, with_stand_ins(snapshot, [spec]), [spec.name])
+                    check_replica_volumes(snapshot, snapshot_with_specs(snapshot, [spec]), [spec.name])
             except RegistrySilent:
                 raise  # the client retries
             except SwarmError as error:
@@ -108,7 +108,7 @@ class ServiceCalls(TrustCalls):
         self, request: control_pb2.CreateServiceRequest, context: Context
     ) -> control_pb2.CreateServiceResponse:
         await self._check_spec(request.spec)
-        check_switches(request.spec, types_pb2.ServiceSpec())
+        check_boolean_labels(request.spec, types_pb2.ServiceSpec())
         warnings = []
         if self._replayed(types_pb2.Service, request.request_id) is None:  # find errors before asking the registry
             await self._add_team_network(request.spec)
@@ -174,9 +174,9 @@ class ServiceCalls(TrustCalls):
         current = find_service(self.store.snapshot(), request.reference)
         if request.version and not (request.rollback or request.promote):
             if request.canary_tasks and current.HasField("canary"):  # so that its image stays pinned
-                current = as_promoted(self.store.snapshot(), current)
+                current = with_canary_spec(self.store.snapshot(), current)
             await self._check_spec(request.spec)
-            check_switches(request.spec, current.spec)
+            check_boolean_labels(request.spec, current.spec)
             warnings += await self._check_routes(request, current.spec)
             warnings += await self._pin(request, current)
             known = {port.SerializeToString() for port in each_port(current.spec.ports)}
@@ -191,7 +191,7 @@ class ServiceCalls(TrustCalls):
             warnings += await self._admit_changes(request.request_id, lambda snapshot: change(snapshot).changes)
         if request.dry_run:
             preview = partial(requests.preview_change, request=request, now=now, ids=self.ids, user=user)
-            response = await in_thread(await self._read(), preview, about=self._with_stored_spec(request))
+            response = await run_scan(await self._read(), preview, about=self._with_stored_spec(request))
             response.warnings[:] = [*warnings, *response.warnings]
             return response
         written = await self._write_spec(request, current.id, change, warnings)
@@ -212,9 +212,9 @@ class ServiceCalls(TrustCalls):
             with suppress(SwarmError):  # the rollback itself reports it
                 spec = snapshot.with_changes(change(snapshot).changes).services[service.id].spec
         found = replacements(
-            snapshot, left_between(snapshot, [service.spec], [spec] if spec.name == service.spec.name else [])
+            snapshot, mounts_left_by_change(snapshot, [service.spec], [spec] if spec.name == service.spec.name else [])
         )
-        found = emptied(snapshot, found, await self._volumes.empty(snapshot, found))
+        found = replacements_losing_files(snapshot, found, await self._volumes.empty(snapshot, found))
         if found and request.keeps_data and not request.dry_run:
             raise emptying_refusal(list(map(str, found)))
         return [each.sentence("gets") for each in found]
@@ -356,7 +356,7 @@ class ServiceCalls(TrustCalls):
         return await self._proxy_warnings(snapshot) if spec.routes else []
 
     async def _proxy_warnings(self, snapshot: Snapshot) -> list[str]:
-        unserved = [f"{each.problem}; {each.advice}" for each in missing_proxies(snapshot)]
+        unserved = [f"{each.problem}; {each.advice}" for each in missing_proxy_findings(snapshot)]
         return [*unserved, *await check_proxy_ports(snapshot, self.agent_channel)]
 
     async def _pin(
@@ -395,7 +395,7 @@ class ServiceCalls(TrustCalls):
         )
         warnings = await lookup.pin(task, current.spec.task if current else None, has_digest=has_digest)
         warnings += await lookup.pin_steps(task, before.spec.task)
-        warnings += await self._admit_images(added_to(current, task), request.login, silent)
+        warnings += await self._admit_images(images_added_to(current, task), request.login, silent)
         warnings += await set_image_ports(
             snapshot, request.spec, before, self.agent_channel, node_id=self.node_id, auth=auth(task.container.image)
         )
@@ -424,14 +424,14 @@ class ServiceCalls(TrustCalls):
             found.append(own)
             return own.resolved
 
-        return resolve if takes_names(self.store.snapshot()) else None
+        return resolve if can_publish_names(self.store.snapshot()) else None
 
     async def RemoveService(self, request: control_pb2.RemoveRequest, context: Context) -> control_pb2.RemoveResponse:
         warnings: list[str] = []
 
         def decide(snapshot: Snapshot) -> list[Change]:
             changes = services.remove_service(snapshot, find_service(snapshot, request.reference))
-            warnings[:] = closed_notes(snapshot, changes)
+            warnings[:] = describe_closed_paths(snapshot, changes)
             return changes
 
         written = await self._write(types_pb2.Service, request.request_id, decide)
@@ -445,16 +445,18 @@ class ServiceCalls(TrustCalls):
         await self._read()
         snapshot, watch = self.store.watch()
         with watch:
-            service: types_pb2.Service | None = find_service(seen_by(snapshot, current_peer()), request.reference)
+            service: types_pb2.Service | None = find_service(
+                visible_snapshot(snapshot, current_peer()), request.reference
+            )
             shown: control_pb2.ServiceProgress | None = None
             compares, traffic, read_at = request.compare or request.canary, Traffic(), float("-inf")
             while service is not None:
                 measuring = partial(watched_progress, service=service, request=request, now=self.clock.wall())
-                progress = await in_thread(snapshot, measuring)
-                current = await in_thread(snapshot, partial(shown_progress, service=service, progress=progress))
+                progress = await run_scan(snapshot, measuring)
+                current = await run_scan(snapshot, partial(shown_progress, service=service, progress=progress))
                 if not progress.outcome:
                     asking = partial(needed_of_user, service=service, request=request, now=self.clock.wall())
-                    current.awaits_user = await in_thread(snapshot, asking)
+                    current.awaits_user = await run_scan(snapshot, asking)
                 compares |= service.update_status.state == types_pb2.UPDATE_STATE_UPDATING
                 timeout = progress.stable_in or (None if progress.outcome else SLOW)
                 if request.release:
@@ -476,7 +478,7 @@ class ServiceCalls(TrustCalls):
                         snapshot = await views.next_change_of(watch, service.id)
                 except TimeoutError:  # the monitor period is over, or a task has taken long for a step
                     snapshot = self.store.snapshot()
-                service = seen_by(snapshot, current_peer()).services.get(service.id)
+                service = visible_snapshot(snapshot, current_peer()).services.get(service.id)
 
     async def ServiceLogs(
         self, request: control_pb2.ServiceLogsRequest, context: Context
@@ -494,7 +496,7 @@ class ServiceCalls(TrustCalls):
     async def ListServiceHealth(
         self, request: control_pb2.ListServiceHealthRequest, context: Context
     ) -> control_pb2.ListServiceHealthResponse:
-        wanted = seen_service_ids(self.store.snapshot(), current_peer(), request.service_ids)
+        wanted = visible_service_ids(self.store.snapshot(), current_peer(), request.service_ids)
         if wanted is None:
             return control_pb2.ListServiceHealthResponse()
         return self.health.response(wanted, self.clock.wall())

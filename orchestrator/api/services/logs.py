@@ -50,8 +50,8 @@ from orchestrator.core.queries.stopping_tasks import is_still_stopping
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.store.threads import in_thread
-from orchestrator.core.teams.sight import Sight, seen_by
+from orchestrator.core.store.threads import run_scan
+from orchestrator.core.teams.sight import Sight, visible_snapshot
 
 QUEUE_BATCHES = 4
 BATCH_LINES = 1_000  # of those that the sessions brought
@@ -110,7 +110,7 @@ class LogStream:
     async def records(self) -> AsyncIterator[control_pb2.LogRecord]:
         """Yields all records. With `follow`, ends when the services or the task are gone. Raises NotFound, InvalidArgument."""
         grep_filter(self.request.grep)  # refuses a bad pattern before the nodes get it
-        self._find_subject(seen_by(self.store.snapshot(), self.caller))
+        self._find_subject(visible_snapshot(self.store.snapshot(), self.caller))
         writer = LineWriter(self.request)
         async with CancellableStream(self._lines()) as batches:
             async for batch in batches:
@@ -143,7 +143,7 @@ class LogStream:
 
     def _services(self, snapshot: Snapshot) -> list[str]:
         """The ids of the requested services that exist."""
-        snapshot = seen_by(snapshot, self.caller)
+        snapshot = visible_snapshot(snapshot, self.caller)
         if self.request.filters:
             return [service.id for service in matching(snapshot.services, self.request.filters, SERVICE_FILTERS)]
         return [self._service_id] if self._service_id in snapshot.services else []
@@ -151,7 +151,7 @@ class LogStream:
     async def _lines(self) -> AsyncIterator[list[Line] | control_pb2.LogRecord]:
         """Yields the existing lines of all nodes, oldest first. With `follow`, then yields new lines as they arrive."""
         snapshot = self.store.snapshot()
-        readers = await in_thread(snapshot, self._new_readers)
+        readers = await run_scan(snapshot, self._new_readers)
         async for batch in self._existing(snapshot, readers):
             yield batch
         if self._unknown is not None and not self._has_archived:
@@ -295,7 +295,7 @@ class LogStream:
                 for reader in readers:
                     group.create_task(reader.read(queue, follow=True))
                 while True:
-                    for reader in await in_thread(snapshot, self._new_readers):
+                    for reader in await run_scan(snapshot, self._new_readers):
                         group.create_task(reader.read(queue, follow=True))
                     if not self._may_have_more(snapshot):
                         return

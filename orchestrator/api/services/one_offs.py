@@ -21,8 +21,8 @@ from orchestrator.core.store import Change, Create, Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.homes import volumes_with_primary
-from orchestrator.core.volumes.slots import primary_of
-from orchestrator.core.volumes.waits import why_removed
+from orchestrator.core.volumes.slots import find_slot_node
+from orchestrator.core.volumes.waits import why_waits_for_removed_node
 from orchestrator.features.findings.storage.waits import advise
 
 
@@ -65,10 +65,10 @@ def _node_with_data(snapshot: Snapshot, service: types.Service) -> types.Node | 
     if not keeps_data(spec) or any(each.home.node_id for each in volumes_with_primary(snapshot, spec, name, 1)):
         return None
     first = types.Task(service_id=service.id, service_name=name, slot=1)
-    if (removed := why_removed(snapshot, first, spec)) and (remedy := removed.remedy):
+    if (removed := why_waits_for_removed_node(snapshot, first, spec)) and (remedy := removed.remedy):
         raise FailedPrecondition(f'service "{name}": {remedy.problem}; {advise(snapshot, first, spec, remedy)}')
     of_nodes = [task for task in snapshot.tasks.of_service(service.id) if not task.slot and has_run(task)]
-    primary = primary_of(snapshot, max(of_nodes, key=is_live, default=first), spec)
+    primary = find_slot_node(snapshot, max(of_nodes, key=is_live, default=first), spec)
     if primary is None:
         return None
     node = snapshot.nodes[primary.node_id]

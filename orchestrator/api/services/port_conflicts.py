@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.system_pb2_grpc import NodeSystemStub
 
 from orchestrator.api.nodes.agents import AgentChannel, call_agents
-from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 
@@ -93,7 +93,7 @@ async def check_proxy_ports(snapshot: Snapshot, agent_channel: AgentChannel) -> 
     """Warns, for the first route of the swarm, if processes use the proxy's ports on some proxy nodes.
 
     Raises InUse if they do on all. Once routes exist, the proxies report this themselves."""
-    if all_routed(snapshot) or snapshot.cluster is None:
+    if services_with_routes(snapshot) or snapshot.cluster is None:
         return []
     ready = map(snapshot.nodes.__getitem__, snapshot.nodes.ids_in(types.NODE_STATE_READY))
     nodes = [node for node in ready if is_proxy_node(snapshot.cluster, node)]

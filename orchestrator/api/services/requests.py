@@ -13,28 +13,28 @@ from swarm.specs.storage.replicas import may_share_volume
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.listing import fitting
-from orchestrator.core.controllers.modes.stopped import starts_at, with_stopped
+from orchestrator.core.controllers.modes.stopped import restore_stop_expires_at, with_stopped
 from orchestrator.core.controllers.preview import preview
 from orchestrator.core.controllers.rebalancing import Move, MovePlan, plan_moves
 from orchestrator.core.queries.lookup import find
 from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.services import changes as services
-from orchestrator.core.services.canaries import as_canary, as_promoted
+from orchestrator.core.services.canaries import turn_update_into_canary, with_canary_spec
 from orchestrator.core.services.changes import check_updatable, scale_sidecars, update_service
-from orchestrator.core.services.closed_paths import without_orphans
+from orchestrator.core.services.closed_paths import drop_orphaned_closed_routes
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.gate import Admitted
 from orchestrator.core.services.replica_checks import check_replica_volumes
 from orchestrator.core.services.requested_rollbacks import (
     restore_previous_spec,
+    result_if_nothing_failed,
     roll_back_service,
     undo_own_failure,
-    without_failure,
 )
-from orchestrator.core.services.sole_writers import runs_once
+from orchestrator.core.services.sole_writers import never_overlaps_tasks
 from orchestrator.core.services.undoing import earlier_revision
-from orchestrator.core.services.verdicts import outcomes
+from orchestrator.core.services.verdicts import served_by_revision
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.anonymous import written_path
@@ -72,14 +72,14 @@ def change_service(
     service = find(snapshot, kinds.SERVICE, request.reference)
     if request.if_failed and (request.revision or not request.rollback):
         raise InvalidArgument("--if-failed rolls back to what ran before your failed change; give it without --to")
-    undone = without_failure(snapshot, service, user, now) if request.if_failed else None
+    undone = result_if_nothing_failed(snapshot, service, user, now) if request.if_failed else None
     if request.rollback and not request.revision:
         check_updatable(service, request.version or service.meta.version)
         if request.always_write:
             undone = undone or restore_previous_spec(snapshot, service, now, ids=ids)
         undone = undone or undo_own_failure(snapshot, service, user, now, ids=ids)
     changes, warnings = undone or _change(snapshot, service, request, now, ids)
-    changes = without_orphans(snapshot, changes)
+    changes = drop_orphaned_closed_routes(snapshot, changes)
     if not (request.rollback or request.always_write):  # only Docker's API sets the latter
         names = [each.spec.name for each in (service, *sidecars_of(snapshot, service.id))]
         check_replica_volumes(snapshot, snapshot.with_changes(changes), names)
@@ -106,7 +106,7 @@ def _change(
         toggles = not request.skips_rolled_back
         return roll_back_service(snapshot, service, request.version, now, request.revision, ids=ids, toggles=toggles)
     if request.promote:
-        promoted = as_promoted(snapshot, service).spec
+        promoted = with_canary_spec(snapshot, service).spec
         return update_service(snapshot, service, promoted, request.version or service.meta.version, ids=ids)
     if request.version or request.canary_tasks:
         check_kept_options(service.spec, request.spec)
@@ -114,7 +114,7 @@ def _change(
             snapshot, service, request.spec, request.version, ids=ids, take_routes=request.take_routes
         )
         if request.canary_tasks:
-            return as_canary(snapshot, service, update.changes, request, now)
+            return turn_update_into_canary(snapshot, service, update.changes, request, now)
         if request.always_write and not update.changes:
             update.changes.append(Update(copy_of(service)))
         return scale_sidecars(snapshot, service, request.spec, update)
@@ -139,7 +139,7 @@ def preview_change(
     )
     service = after.services[service_id]
     return control_pb2.UpdateServiceResponse(
-        service=as_promoted(after, service) if request.canary_tasks and service.canary.tasks else service,
+        service=with_canary_spec(after, service) if request.canary_tasks and service.canary.tasks else service,
         preview=shown,
         warnings=warnings,
     )
@@ -147,7 +147,7 @@ def preview_change(
 
 def ignores_start_first(snapshot: Snapshot, service: types_pb2.Service) -> bool:
     """Whether the service's old tasks stop first, even if its spec says otherwise."""
-    return runs_once(snapshot, service) or bool(written_path(snapshot, service))
+    return never_overlaps_tasks(snapshot, service) or bool(written_path(snapshot, service))
 
 
 def set_stopped(service: types_pb2.Service, stopped: bool) -> list[Change]:
@@ -168,7 +168,7 @@ def stop_or_start(
     check_updatable(service, service.meta.version)
     if not is_volume_name(request.restored_volume):
         raise InvalidArgument(f"restored_volume: {request.restored_volume[:80]!r} is not the name of a volume")
-    if service.stopped and starts_at(service) is None:
+    if service.stopped and restore_stop_expires_at(service) is None:
         return []  # a user has stopped it, or its volume has no contents yet
     changed = with_stopped(service, True)
     changed.restore_stop.volume = request.restored_volume
@@ -200,7 +200,7 @@ def list_revisions(snapshot: Snapshot, reference: str) -> control_pb2.ListRevisi
         current_id=service.revision_id,
         previous_id=service.previous_revision_id,
         canary_id=service.canary.revision_id,
-        served=outcomes(snapshot, service),
+        served=served_by_revision(snapshot, service),
         rollback_id=earlier.id if (earlier := earlier_revision(snapshot, service)) else "",
         rolled_back_ids=[each.id for each in revisions if each.number in service.rolled_back_revisions],
     )

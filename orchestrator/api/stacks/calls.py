@@ -41,35 +41,35 @@ from orchestrator.api.services.calls import ServiceCalls
 from orchestrator.api.services.port_conflicts import check_ports_free, check_proxy_ports
 from orchestrator.api.stacks.checks import check_stack
 from orchestrator.core.controllers.progress import measure
-from orchestrator.core.images.trust import added_by_specs, has_rules
+from orchestrator.core.images.trust import has_rules, images_added_by_specs
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.roles import is_database
 from orchestrator.core.store import Create, Snapshot, kinds
 from orchestrator.core.store.hidden import without_hidden
-from orchestrator.core.store.threads import in_thread
+from orchestrator.core.store.threads import run_scan
 from orchestrator.core.teams.admission import owning_team
-from orchestrator.core.teams.sources import admit_release, check_stack_name, deploying
+from orchestrator.core.teams.sources import admit_release, check_stack_name, source_deployed_by
 from orchestrator.core.volumes.backups.sets import volumes_with_backups
-from orchestrator.core.volumes.emptying import emptied, left_in_stack, replacements
-from orchestrator.features.delivery.clones.settings import as_deployed
+from orchestrator.core.volumes.emptying import mounts_left_by_deployment, replacements, replacements_losing_files
+from orchestrator.features.delivery.clones.settings import prepare_stack
 from orchestrator.features.delivery.releases import beginning, recipes
 from orchestrator.features.delivery.releases.beginning import Submitted
 from orchestrator.features.delivery.releases.contents import (
-    captured,
+    capture_stack,
     current_objects,
     drift,
-    loaded,
+    load_stack,
     service_named,
     source_drift,
     stack_of,
 )
 from orchestrator.features.delivery.releases.history import forget_stack
-from orchestrator.features.delivery.releases.left_data import replaced_by_rollbacks
+from orchestrator.features.delivery.releases.left_data import volumes_replaced_by_rollbacks
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests.approval import approve
-from orchestrator.features.delivery.requests.deploying import abandon, deploy
-from orchestrator.features.delivery.requests.history import described
-from orchestrator.features.delivery.requests.rollbacks import roll_back, staying
+from orchestrator.features.delivery.requests.deploying import deploy, record_refused_deployment
+from orchestrator.features.delivery.requests.history import describe_requests
+from orchestrator.features.delivery.requests.rollbacks import roll_back, unchanged_result
 from orchestrator.features.findings.storage.room import room_warnings
 from orchestrator.features.findings.storage.volumes import interval_warnings
 from orchestrator.stacks.checks import line_refusals
@@ -90,12 +90,14 @@ class StackCalls(ServiceCalls):
     async def CheckStack(self, request: control.CheckStackRequest, context: Context) -> control.CheckStackResponse:
         snapshot = await self._read()
         response = await self._check_stack(snapshot, request)
-        found = replacements(snapshot, left_in_stack(snapshot, request.services, prune=request.prune))
-        response.emptied.extend(map(str, emptied(snapshot, found, await self._volumes.empty(snapshot, found))))
+        found = replacements(snapshot, mounts_left_by_deployment(snapshot, request.services, prune=request.prune))
+        response.emptied.extend(
+            map(str, replacements_losing_files(snapshot, found, await self._volumes.empty(snapshot, found)))
+        )
         return response
 
     async def _check_stack(self, snapshot: Snapshot, request: control.CheckStackRequest) -> control.CheckStackResponse:
-        response = await in_thread(snapshot, partial(check_stack, request=request, ids=self.ids), about=request)
+        response = await run_scan(snapshot, partial(check_stack, request=request, ids=self.ids), about=request)
         used = {key for service in snapshot.services for key in port_keys(service.spec.ports)}
         ports = []
         for spec in request.services:
@@ -115,7 +117,7 @@ class StackCalls(ServiceCalls):
             return await self._begun(release)
         snapshot = await self._read()
         prepare = partial(_prepared, caller=current_peer(), request=request)
-        stack, lost, to_check = await in_thread(snapshot, prepare, about=request)
+        stack, lost, to_check = await run_scan(snapshot, prepare, about=request)
         checked = await self._check_stack(snapshot, to_check)
         refuse(map(FailedPrecondition, checked.problems), NOTHING_DEPLOYED)
         warnings = [*lost, *await self._pin_all(request, stack), *interval_warnings(snapshot, stack.volumes)]
@@ -134,7 +136,9 @@ class StackCalls(ServiceCalls):
         trigger = (
             stacks.StackRequest.TRIGGER_PUSH if current_peer().followed_stack else stacks.StackRequest.TRIGGER_DEPLOY
         )
-        left = left_in_stack(snapshot, stack.services, prune=True)  # the larger set, with or without pruning
+        left = mounts_left_by_deployment(
+            snapshot, stack.services, prune=True
+        )  # the larger set, with or without pruning
         empty = await self._volumes.empty(snapshot, replacements(snapshot, left))
         decide = partial(deploy, stack=stack, options=options, request=request, trigger=trigger, empty=empty)
         return await self._submit(request.request_id, decide, about=request)
@@ -144,7 +148,9 @@ class StackCalls(ServiceCalls):
     ) -> control.AbandonDeploymentResponse:
         check_text("reason", request.reason, maximum=MAX_NAME, empty=False)
         options, now = ReleaseOptions(actor=current_call().actor), self.clock.wall()
-        decide = partial(abandon, name=request.name, reason=request.reason, now=now, ids=self.ids, options=options)
+        decide = partial(
+            record_refused_deployment, name=request.name, reason=request.reason, now=now, ids=self.ids, options=options
+        )
         await self._write(stacks.Stack, request.request_id, decide)
         return control.AbandonDeploymentResponse()
 
@@ -167,17 +173,17 @@ class StackCalls(ServiceCalls):
             options=options,
             crosses_one_way=request.crosses_one_way,
             if_failed=request.if_failed,
-            empty=await self._volumes.empty(snapshot, replaced_by_rollbacks(snapshot, request.name)),
+            empty=await self._volumes.empty(snapshot, volumes_replaced_by_rollbacks(snapshot, request.name)),
         )
         if request.dry_run:
-            made = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids, dry_run=True))
+            made = await run_scan(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids, dry_run=True))
             return control.ReleaseProgress(release=without_hidden(made.release, listed=True), is_new=made.is_new)
         if has_rules(snapshot) and not self._submitted_by(request.request_id):
-            trial = await in_thread(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids))
+            trial = await run_scan(snapshot, partial(decide, now=self.clock.wall(), ids=self.ids))
             if trial.is_new:
-                warnings = await self._admit_images(added_by_specs(snapshot, trial.release.contents.services))
+                warnings = await self._admit_images(images_added_by_specs(snapshot, trial.release.contents.services))
                 decide = partial(decide, options=replace(options, warnings=warnings))
-        return await self._submit(request.request_id, decide, unchanged=partial(staying, name=request.name))
+        return await self._submit(request.request_id, decide, unchanged=partial(unchanged_result, name=request.name))
 
     async def ApproveStack(self, request: control.ApproveStackRequest, context: Context) -> control.ReleaseProgress:
         await self._read()
@@ -190,7 +196,7 @@ class StackCalls(ServiceCalls):
     async def GetStack(self, request: control.GetRequest, context: Context) -> control.GetStackResponse:
         def show(snapshot: Snapshot) -> control.GetStackResponse:
             name = request.reference
-            releases, current = snapshot.releases.of_stack(name)[::-1], captured(snapshot, name)
+            releases, current = snapshot.releases.of_stack(name)[::-1], capture_stack(snapshot, name)
             source = snapshot.table(kinds.SOURCE).by_name(name)
             stored = snapshot.table(kinds.STACK).by_name(name)
             if not (releases or source or stored) and current == Stack(name):
@@ -205,7 +211,7 @@ class StackCalls(ServiceCalls):
                 ],
                 stack=stored,
                 backed_up=volumes_with_backups(snapshot, name),
-                requests=described(snapshot, name, self.clock.wall(), self.store.audit),
+                requests=describe_requests(snapshot, name, self.clock.wall(), self.store.audit),
             )
             for check in response.stack.policy.checks:
                 check.ClearField("author")  # `stack diff` compares the policy with that of the files
@@ -301,9 +307,9 @@ class StackCalls(ServiceCalls):
             if unchanged and self.store.written_by(idle_id) is not None:
                 return unchanged(self.store.snapshot())
             if current_peer().followed_stack:
-                deploying(self.store.snapshot(), current_peer())  # a rollback may have paused it meanwhile
+                source_deployed_by(self.store.snapshot(), current_peer())  # a rollback may have paused it meanwhile
             timed = partial(decide, now=self.clock.wall(), ids=self.ids)
-            made = await in_thread(self.store.snapshot(), timed, about=about)
+            made = await run_scan(self.store.snapshot(), timed, about=about)
             await self.releases.commit(made.commits, request_id if made.is_new else idle_id)
             return made
 
@@ -342,7 +348,7 @@ class StackCalls(ServiceCalls):
                     if progress.outcome == control.OUTCOME_CONVERGED:
                         yield shown_progress(snapshot, service, progress)
 
-        found = await in_thread(self.store.snapshot(), lambda each: fitting(converged(each), len(release.services)))
+        found = await run_scan(self.store.snapshot(), lambda each: fitting(converged(each), len(release.services)))
         return control.ReleaseProgress(release=without_hidden(release, listed=True), is_new=is_new, converged=found)
 
 
@@ -360,11 +366,11 @@ def _prepared(
     """Returns the stack as it would be deployed, warnings, and the request that checks its plan. Raises SwarmError."""
     if caller.followed_stack:
         admit_release(snapshot, caller, request)
-    stack = loaded(snapshot, request.name, request.contents)
+    stack = load_stack(snapshot, request.name, request.contents)
     _check_request(snapshot, request, stack)
     for spec in stack.services:
         take_labels(spec)
-    stack, warnings = as_deployed(snapshot, request, stack)
+    stack, warnings = prepare_stack(snapshot, request, stack)
     planned = plan(stack, current_objects(snapshot), prune=bool(request.pruning))
     refuse(planned.refusals, NOTHING_DEPLOYED)
     return stack, warnings, check_request(stack, planned, b"")

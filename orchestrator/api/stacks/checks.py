@@ -18,7 +18,7 @@ from swarm.v1 import control_pb2, types_pb2
 from orchestrator.api import generic
 from orchestrator.core.objects import networks, plain
 from orchestrator.core.services import changes as services
-from orchestrator.core.services.declarations.labels import check_switches
+from orchestrator.core.services.declarations.labels import check_boolean_labels
 from orchestrator.core.services.quotas import check_quotas
 from orchestrator.core.services.routes import check_secrets
 from orchestrator.core.store import Change, Create, Remove, Snapshot, copy_of, kinds, merge_changes
@@ -119,7 +119,7 @@ def _changes(
         return networks.create_network(snapshot, part, ids=ids)
     check_service_spec(part)
     current = snapshot.services.by_name(part.name)
-    check_switches(part, (current or types_pb2.Service()).spec)
+    check_boolean_labels(part, (current or types_pb2.Service()).spec)
     if current is None or current.removing:
         return services.create_service(snapshot, part, ids=ids, take_routes=take_routes, in_release=True).changes
     # The allocator will release the ports that the spec no longer has. Only those that it chose need to stay in the list.

@@ -33,7 +33,7 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds, me
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.teams.sources import IMAGES_PREFIX, team_of
 from orchestrator.features.delivery.releases import beginning
-from orchestrator.features.delivery.releases.contents import captured, service_named
+from orchestrator.features.delivery.releases.contents import capture_stack, service_named
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import deploying
 from orchestrator.features.delivery.requests.ledger import Ledger
@@ -75,7 +75,7 @@ class ImageUpdates(StackCalls):
         await asyncio.sleep(seconds_of(source.spec.images.interval) or DEFAULT_IMAGE_INTERVAL)
 
     async def _follow_tags(self, source: Source, slots: asyncio.Semaphore) -> None:
-        images = tags.followed(self.store.snapshot(), source.spec)
+        images = tags.services_by_followed_tag(self.store.snapshot(), source.spec)
         digests = await asyncio.gather(*(self._digest_of(services[0], slots) for services in images.values()))
         polled, refusals = dict(zip(images, digests, strict=True)), dict[str, str]()
 
@@ -127,9 +127,9 @@ class ImageUpdates(StackCalls):
     async def _release_image(self, source: Source, image: FollowedImage, noted: Noted) -> None:
         """Stores the release together with the source that names it. Raises SwarmError."""
         snapshot, name = self.store.snapshot(), source.spec.name
-        team, before = team_of(snapshot, source), captured(snapshot, name)
+        team, before = team_of(snapshot, source), capture_stack(snapshot, name)
         stack, warnings = deepcopy(before), list[str]()
-        chosen = {service.spec.name for service in tags.followed(snapshot, source.spec)[image.name]}
+        chosen = {service.spec.name for service in tags.services_by_followed_tag(snapshot, source.spec)[image.name]}
         for spec in stack.services:
             if spec.name not in chosen:
                 continue
@@ -148,7 +148,7 @@ class ImageUpdates(StackCalls):
 
         def decide(current: Snapshot, *, now: float, ids: IdSource) -> beginning.Submitted:
             changed = noted(current)
-            is_same = captured(current, name) == before and not _has_other_request(current, name)
+            is_same = capture_stack(current, name) == before and not _has_other_request(current, name)
             if changed is None or not is_same or team_of(current, changed) != team:
                 raise FailedPrecondition("the stack was changed meanwhile; the next poll tries again")
             beginning.check_size(current, stack)

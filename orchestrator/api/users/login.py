@@ -73,7 +73,7 @@ class LoginService(UserLoginServicer):
                 address = ipaddress.ip_address(request.client_address.removeprefix("::ffff:").partition("%")[0])
             caller.origin = str(address)
         try:
-            credentials.proven_by(self.store.snapshot(), getattr(request, "token", ""), self.clock.wall())
+            credentials.verify_token(self.store.snapshot(), getattr(request, "token", ""), self.clock.wall())
         except Unauthenticated:
             # A host with IPv6 has a whole subnet.
             source = address if address.version == 4 else ipaddress.ip_network((address, 64), strict=False)
@@ -107,12 +107,14 @@ class LoginService(UserLoginServicer):
             return await self._by_provider(request, token, now)
         if request.HasField("job_token"):
             claims = await self._job_claims(request.job_token, now)
-            return await self._log_in(request, lambda snapshot: logins.by_job(snapshot, claims, token, now), now)
+            return await self._log_in(request, lambda snapshot: logins.log_in_job(snapshot, claims, token, now), now)
         if attempt := request.attempt:
             return await self._log_in(
-                request, lambda snapshot: logins.by_attempt(snapshot, request.token, attempt, now), now
+                request, lambda snapshot: logins.log_in_idempotently(snapshot, request.token, attempt, now), now
             )
-        return await self._log_in(request, lambda snapshot: logins.by_token(snapshot, request.token, token, now), now)
+        return await self._log_in(
+            request, lambda snapshot: logins.log_in_by_token(snapshot, request.token, token, now), now
+        )
 
     async def _by_provider(self, request: users.LogInRequest, token: str, now: float) -> users.LogInResponse:
         provider = _provider(self.store.snapshot(), request.grant.provider)
@@ -126,7 +128,7 @@ class LoginService(UserLoginServicer):
             return users.LogInResponse(pending=True, slow_down=pending.slow_down)
         await self.transactions.update(lambda snapshot: logins.update_groups(snapshot, provider, claims))
         return await self._log_in(
-            request, lambda snapshot: logins.by_provider(snapshot, provider, claims, token, now), now
+            request, lambda snapshot: logins.log_in_by_provider(snapshot, provider, claims, token, now), now
         )
 
     async def _job_claims(self, token: str, now: float) -> logins.Claims:
@@ -136,7 +138,7 @@ class LoginService(UserLoginServicer):
         snapshot, claims = self.store.snapshot(), id_tokens.unverified_claims(token)
         if reason := logins.why_untrusted(snapshot, claims):
             log.warning("a CI job cannot log in: %s", reason)
-        trust = logins.trusting(snapshot, claims).spec.jobs
+        trust = logins.user_for_job(snapshot, claims).spec.jobs
         issuer = await oidc.Issuer.discover(trust.issuer, trust.ca_pem)
         return await issuer.verify(token, require_cluster(snapshot).id, now)
 

@@ -11,10 +11,10 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import (
     candidates,
     conflict_on,
-    on_node,
+    contents_on_node,
 )
 from orchestrator.core.volumes.homes import users_of
-from orchestrator.core.volumes.slots import primaries_of, primary_of
+from orchestrator.core.volumes.slots import find_slot_node, nodes_last_using_volume
 from orchestrator.core.volumes.usage import mounts_volume
 from orchestrator.core.volumes.writers import volume_names
 from orchestrator.features.findings.storage.remedies import remedy_commands
@@ -33,11 +33,11 @@ def check_ready(node: types_pb2.Node) -> None:
 
 def check_dispensable(snapshot: Snapshot, node: types_pb2.Node, name: str) -> None:
     """Raises InUse if a service would start with the node's volume, or waits because the volume has newer writes."""
-    volume, own = volume_named(snapshot, name), on_node(candidates(snapshot, name), node.id, own=True)
+    volume, own = volume_named(snapshot, name), contents_on_node(candidates(snapshot, name), node.id, own=True)
     if own is None or own.is_empty:
         return
     for service in users_of(snapshot, volume):
-        for primary in filter(None, map(snapshot.nodes.get, sorted(primaries_of(snapshot, service, name)))):
+        for primary in filter(None, map(snapshot.nodes.get, sorted(nodes_last_using_volume(snapshot, service, name)))):
             conflict = conflict_on(snapshot, name, primary)
             if conflict is not None and own in conflict.rivals:
                 raise InUse(f'volume "{name}" {conflict}; choose its contents: {remedy_commands(snapshot, volume)}')
@@ -57,4 +57,4 @@ def _keeps_slot(snapshot: Snapshot, service: types_pb2.Service, volume: types_pb
     using = [task for task in kept if volume.spec.name in volume_names(spec.task, spec.name, task.slot)]
     if volume.home.node_id:
         return bool(using) or mounts_volume(spec.task, volume.spec.name)
-    return any((primary := primary_of(snapshot, task, spec.task)) and primary.node_id == node.id for task in using)
+    return any((primary := find_slot_node(snapshot, task, spec.task)) and primary.node_id == node.id for task in using)

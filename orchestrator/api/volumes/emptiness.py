@@ -9,7 +9,7 @@ from swarm.v1.node_pb2 import FindNodeVolumeRequest, FindNodeVolumeResponse
 
 from orchestrator.api.nodes.reads import AgentReader
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.contents import nodes_with
+from orchestrator.core.volumes.contents import nodes_reporting_volume
 from orchestrator.core.volumes.emptying import Replacement
 from orchestrator.core.volumes.usage import tasks_using
 
@@ -25,7 +25,9 @@ async def empty_volumes(agents: AgentReader, snapshot: Snapshot, replacements: I
 
     async def is_empty(place: str) -> bool:
         name, _, subpath = place.partition("/")
-        ids = {node.id for node in nodes_with(snapshot, name)} | {id_ for id_, volume in used if volume == name}
+        ids = {node.id for node in nodes_reporting_volume(snapshot, name)} | {
+            id_ for id_, volume in used if volume == name
+        }
         requests = [(snapshot.nodes[id_], FindNodeVolumeRequest(name=name, subpath=subpath)) for id_ in ids]
         answers, missing = await agents.read(reads.FIND_VOLUME, requests, TIMEOUT) if ids else ([], [])
         confirmed = (isinstance(each, FindNodeVolumeResponse) and each.is_empty for _, each in answers)

@@ -11,16 +11,16 @@ from swarm.v1.types_pb2 import Node, Service
 
 from orchestrator.api.volumes.checks import check_not_global, check_ready
 from orchestrator.api.volumes.promotion import advice_without_primary, is_managed
-from orchestrator.core.queries.advice import reference
-from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
-from orchestrator.core.queries.tallies import tally
-from orchestrator.core.queries.volumes import volume_binds, volume_named
+from orchestrator.core.queries.advice import node_reference
+from orchestrator.core.queries.node_filters import Refusals, explain_one, full_demand
+from orchestrator.core.queries.tallies import tally_node
+from orchestrator.core.queries.volumes import volume_named, volume_pins_tasks
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import conflict_on, nodes_with, reported_by
+from orchestrator.core.volumes.contents import conflict_on, contents_reported_by, nodes_reporting_volume
 from orchestrator.core.volumes.directories import directories_on
 from orchestrator.core.volumes.groups import Group, GroupedVolume, is_superseded
-from orchestrator.core.volumes.homes import is_lost, to_allow, where_lost
+from orchestrator.core.volumes.homes import command_to_allow_node, describe_loss, is_lost
 from orchestrator.core.volumes.room import Need, Rooms, needs_of
 from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Users
@@ -30,7 +30,7 @@ from orchestrator.features.findings.storage.remedies import remedy_commands
 def holder_of(snapshot: Snapshot, users: Users, name: str) -> Node:
     """The one node that has the volume of this name. Raises NotFound, FailedPrecondition."""
     volume = volume_named(snapshot, name)
-    if not volume_binds(snapshot, name, (each.spec for each in users.mounts(name))):
+    if not volume_pins_tasks(snapshot, name, (each.spec for each in users.mounts(name))):
         raise FailedPrecondition(f'volume "{name}" is a cache, or has options or a plugin, so it never moves')
     check_not_global(snapshot, name)
     used = {user.node_id for user in users.of(name) if user.node_id in snapshot.nodes}
@@ -49,8 +49,8 @@ def holder_of(snapshot: Snapshot, users: Users, name: str) -> Node:
 
 def _with_files(snapshot: Snapshot, name: str) -> set[str]:
     """The nodes with current contents. Empty ones count only if there are no others."""
-    nodes = [node for node in nodes_with(snapshot, name) if not is_superseded(snapshot, name, node)]
-    filled = [node for node in nodes if not any(each.is_empty for each in reported_by(node, name))]
+    nodes = [node for node in nodes_reporting_volume(snapshot, name) if not is_superseded(snapshot, name, node)]
+    filled = [node for node in nodes if not any(each.is_empty for each in contents_reported_by(node, name))]
     return {node.id for node in filled or nodes}
 
 
@@ -63,7 +63,7 @@ def ready_source(snapshot: Snapshot, name: str, node_id: str, user: Service | No
             remedy = remedy_commands(snapshot, volume)
         else:
             remedy = advice_without_primary(snapshot, user, name)
-        raise FailedPrecondition(f'volume "{name}" {where_lost(snapshot, volume)}; wait for it, or: {remedy}')
+        raise FailedPrecondition(f'volume "{name}" {describe_loss(snapshot, volume)}; wait for it, or: {remedy}')
     check_ready(snapshot.nodes[node_id])
     return snapshot.nodes[node_id]
 
@@ -77,7 +77,7 @@ def check_move(snapshot: Snapshot, users: Users, group: Group, target: Node, roo
     for service in group.services or [Service()]:
         _check_runs(snapshot, service, target)
     if name := Targets(snapshot, users, group, rooms).taken_name(target):
-        remove = swarmctl("volume rm --node {} {}", reference(snapshot, target), name)
+        remove = swarmctl("volume rm --node {} {}", node_reference(snapshot, target), name)
         raise FailedPrecondition(
             f'node "{node_name(target)}" has another volume "{name}", which a move never overwrites; '
             f"choose another node, or if you no longer need that volume: {remove}"
@@ -114,15 +114,15 @@ def _check_free(snapshot: Snapshot, node: Node, member: GroupedVolume) -> None:
 
 def _check_runs(snapshot: Snapshot, service: Service, node: Node) -> None:
     """Raises FailedPrecondition if the node cannot run the service's tasks. A blank service stands for any."""
-    if allow := to_allow(service, node):
+    if allow := command_to_allow_node(service, node):
         raise FailedPrecondition(
             f'constraints keep service "{service.spec.name}" off "{node_name(node)}", and it must move too; '
             f"to allow it: {allow}"
         )
-    refusals, demand = Refusals(), whole_demand(snapshot, service.id, service.spec.task)
+    refusals, demand = Refusals(), full_demand(snapshot, service.id, service.spec.task)
     if reason := demand.static_refusal(node, refusals):
         raise FailedPrecondition(f'node "{node_name(node)}" {explain_one(reason, refusals, demand)}')
-    if names := tally(snapshot, node).conflicts(service.spec.name, demand.avoid):
+    if names := tally_node(snapshot, node).conflicts(service.spec.name, demand.avoid):
         raise FailedPrecondition(
             f'node "{node_name(node)}" runs service "{names[0]}", which must stay apart from "{service.spec.name}"; '
             "move that first"

@@ -23,11 +23,11 @@ from orchestrator.core.controllers.drains import drained_tasks
 from orchestrator.core.controllers.moves import begin_moves
 from orchestrator.core.controllers.rebalancing import Move
 from orchestrator.core.objects.volumes import check_one_primary
-from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.queries.lookup import find_node, find_service, find_task, name_of_task
-from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
-from orchestrator.core.queries.stopping_tasks import describe_deadline, grace_period_of, stopping_on
-from orchestrator.core.queries.tallies import tally
+from orchestrator.core.queries.node_filters import Refusals, explain_one, full_demand
+from orchestrator.core.queries.stopping_tasks import describe_deadline, grace_period_of, stopping_tasks_on
+from orchestrator.core.queries.tallies import tally_node
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.states import is_ended, is_live, is_wanted
@@ -36,16 +36,16 @@ from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.companions import linked_services
 from orchestrator.core.volumes.departures import departures
 from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.given_volumes import before_roles_end
+from orchestrator.core.volumes.given_volumes import record_volumes_of_former_holders
 from orchestrator.core.volumes.groups import groups_of
 from orchestrator.core.volumes.homes import (
-    to_allow,
-    written,
+    command_to_allow_node,
+    create_or_update,
 )
-from orchestrator.core.volumes.moves import give_up_moves, sent_to
+from orchestrator.core.volumes.moves import begin_group_move, give_up_moves
 from orchestrator.core.volumes.room import Rooms, needs_of_tasks
 from orchestrator.core.volumes.slot_data import tasks_of_slot
-from orchestrator.core.volumes.slots import local_volumes, primaries_of
+from orchestrator.core.volumes.slots import local_volumes, nodes_last_using_volume
 from orchestrator.core.volumes.users import Users
 
 
@@ -59,12 +59,12 @@ def move(
     node, spec = find_node(snapshot, request.node), service.spec.task
     if mode_name(service.spec) != "replicated":
         raise InvalidArgument(f'service "{service.spec.name}" is {mode_name(service.spec)}; its tasks cannot move')
-    refusals, demand = Refusals(), whole_demand(snapshot, service.id, spec)
+    refusals, demand = Refusals(), full_demand(snapshot, service.id, spec)
     if reason := demand.static_refusal(node, refusals):
-        allow = to_allow(service, node)  # empty if a constraint of the team is in the way
+        allow = command_to_allow_node(service, node)  # empty if a constraint of the team is in the way
         advice = f"; to allow it: {allow}" if allow and refusals.constraints else ""
         raise FailedPrecondition(f'node "{node_name(node)}" {explain_one(reason, refusals, demand)}{advice}')
-    if names := tally(snapshot, node).conflicts(service.spec.name, demand.avoid):
+    if names := tally_node(snapshot, node).conflicts(service.spec.name, demand.avoid):
         raise FailedPrecondition(
             f'node "{node_name(node)}" runs service "{names[0]}", which must stay apart from this one; move that first'
         )
@@ -112,7 +112,7 @@ def move_volume(
     users, node = Users(snapshot), find_node(snapshot, request.node)
     source = holder_of(snapshot, users, request.name)
     if node.spec.availability == types_pb2.AVAILABILITY_DRAIN:
-        end = swarmctl("node update --availability active {}", reference(snapshot, node))
+        end = swarmctl("node update --availability active {}", node_reference(snapshot, node))
         raise FailedPrecondition(f'node "{node_name(node)}" is drained; to end that: {end}')
     changes, moving = _move_groups(snapshot, users, {source.id: [request.name]}, node, now, ids=ids, rate=request.rate)
     users_here = (user for group in groups_of(snapshot, users, source, [request.name]) for user in group.users)
@@ -141,11 +141,11 @@ def _move_groups(
                 changes += give_up_moves(snapshot, group)
                 continue
             check_move(snapshot, users, group, target, rooms)
-            for volume in sent_to(snapshot, users, group, target.id, now, ids=ids):
+            for volume in begin_group_move(snapshot, users, group, target.id, now, ids=ids):
                 volume.home.rate = rate
                 moving.append(volume)
-                changes.append(written(snapshot, volume))
-    return [*changes, *before_roles_end(snapshot, changes)], moving
+                changes.append(create_or_update(snapshot, volume))
+    return [*changes, *record_volumes_of_former_holders(snapshot, changes)], moving
 
 
 def list_departures(snapshot: Snapshot, name: str, now: float) -> control_pb2.ListDeparturesResponse:
@@ -155,7 +155,7 @@ def list_departures(snapshot: Snapshot, name: str, now: float) -> control_pb2.Li
     response, node = control_pb2.ListDeparturesResponse(), find_node(snapshot, name)
     for task, why, *_ in drained_tasks(snapshot, node, now):
         response.tasks.add(name=name_of_task(task), service=task.service_name, why_stays=why)
-    for task in stopping_on(snapshot, node.id):
+    for task in stopping_tasks_on(snapshot, node.id):
         timeout = duration(timeout_for(grace_period_of(snapshot, task)))
         response.stopping.add(name=name_of_task(task), limit=describe_deadline(snapshot, task, now), timeout=timeout)
     for each in departures(snapshot, node):
@@ -190,7 +190,7 @@ def _moving(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[s
     found = dict.fromkeys(_names(snapshot, service, slot), service)
     for other in linked_services(snapshot, service):
         for name in _names(snapshot, other, 0):
-            if name not in found and primaries_of(snapshot, other, name):
+            if name not in found and nodes_last_using_volume(snapshot, other, name):
                 found[name] = other
     return found
 
@@ -199,7 +199,7 @@ def _names(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> list[st
     tasks = list(snapshot.tasks.of_service(service.id))
     slots = [slot] if slot else sorted({task.slot for task in list(filter(is_wanted, tasks)) or tasks}) or [1]
     sources = sorted(local_volumes(snapshot, service.spec.task, with_fresh=False))
-    written = [each.name for number in slots for each in anonymous.binding(snapshot, service, number)]
+    written = [each.name for number in slots for each in anonymous.required_by_slot(snapshot, service, number)]
     return [*(in_slot(source, service.spec.name, each) for each in slots for source in sources), *written]
 
 

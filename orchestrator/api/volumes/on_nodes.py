@@ -28,7 +28,7 @@ from orchestrator.api.nodes.agents import call_agent
 from orchestrator.api.nodes.reads import AgentReader
 from orchestrator.api.volumes.checks import check_dispensable
 from orchestrator.api.volumes.emptiness import empty_volumes
-from orchestrator.core.objects.backups import backed_up
+from orchestrator.core.objects.backups import volume_with_backups
 from orchestrator.core.objects.in_use import check_removable
 from orchestrator.core.queries.lookup import find_node, name_of_task
 from orchestrator.core.queries.standby import may_serve_original
@@ -36,11 +36,11 @@ from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name, reported_volumes
 from orchestrator.core.teams.sight import Sight
 from orchestrator.core.volumes.backups.schedule import repository
-from orchestrator.core.volumes.contents import candidates, on_node
+from orchestrator.core.volumes.contents import candidates, contents_on_node
 from orchestrator.core.volumes.dependents import warn_of_dependents
 from orchestrator.core.volumes.emptying import Replacement
-from orchestrator.core.volumes.homes import copies_of, is_gone, is_lost, report_of, users_of
-from orchestrator.core.volumes.leftovers import removable_on
+from orchestrator.core.volumes.homes import copies_of, is_lost, is_missing_on_primary, report_of, users_of
+from orchestrator.core.volumes.leftovers import nodes_with_removable_leftovers
 from orchestrator.core.volumes.patterns import follows_pattern, pattern_for
 from orchestrator.core.volumes.removal import check_idle
 from orchestrator.core.volumes.stranded import stranded_volumes
@@ -95,7 +95,9 @@ class NodeVolumes:
     ) -> control_pb2.RemoveVolumeResponse:
         """Removes the volume from one node or from all nodes. Raises NotFound, InUse."""
         name = request.name
-        if request.leftover and find_node(snapshot, request.node).id not in removable_on(snapshot, name):
+        if request.leftover and find_node(snapshot, request.node).id not in nodes_with_removable_leftovers(
+            snapshot, name
+        ):
             raise FailedPrecondition(f'volume "{name}" is no longer a leftover on that node, so it stays')
         if request.node:
             nodes: Iterable[types_pb2.Node] = [find_node(snapshot, request.node)]
@@ -199,7 +201,7 @@ class NodeVolumes:
         if start.restore and not start.staged:
             check_idle(snapshot, node, start.name, ", or add --restart")
         if start.backup_id:
-            source = backed_up(snapshot, start.backup_of or start.name)
+            source = volume_with_backups(snapshot, start.backup_of or start.name)
             start.repository.CopyFrom(repository(snapshot, source.spec.backups, source.spec.name))
             counts = source.home.node_id in ("", node.id) or source.home.conflict or is_lost(snapshot, source)
             start.apart = source.spec.name != start.name or not counts
@@ -215,7 +217,7 @@ class NodeVolumes:
         self, snapshot: Snapshot, request: control_pb2.ListBackupsRequest, own_id: str
     ) -> control_pb2.ListBackupsResponse:
         """Lists the backups in the volume's repository through a node. `own_id`: this manager's node. Raises SwarmError."""
-        volume = backed_up(snapshot, request.volume)
+        volume = volume_with_backups(snapshot, request.volume)
         is_away = is_lost(snapshot, volume) or may_serve_original(snapshot, snapshot.nodes[volume.home.node_id])
         node = find_node(snapshot, request.node or (own_id if is_away else volume.home.node_id))
         place = repository(snapshot, volume.spec.backups, volume.spec.name)
@@ -302,7 +304,7 @@ class NodeVolumes:
 
 def _check_may_read_backups(snapshot: Snapshot, node: types_pb2.Node, start: control_pb2.VolumeTransfer.Start) -> None:
     """Raises InvalidArgument if only its own report would get a worker the secret of the backups."""
-    source = backed_up(snapshot, start.backup_of or start.name)
+    source = volume_with_backups(snapshot, start.backup_of or start.name)
     is_trusted = node.role == types_pb2.NODE_ROLE_MANAGER or node.id in (source.home.node_id, source.backup.node_id)
     if not is_trusted and (node.id, start.name) not in tasks_using(snapshot, node.id):
         raise InvalidArgument(
@@ -349,7 +351,7 @@ def _entry(found: dict[str, control_pb2.VolumeSummary], name: str) -> control_pb
 
 
 def _mark_leftovers(snapshot: Snapshot, summary: control_pb2.VolumeSummary) -> None:
-    removable = removable_on(snapshot, summary.spec.name)
+    removable = nodes_with_removable_leftovers(snapshot, summary.spec.name)
     for each in summary.nodes:
         each.leftover = each.node_id in removable
 
@@ -357,7 +359,11 @@ def _mark_leftovers(snapshot: Snapshot, summary: control_pb2.VolumeSummary) -> N
 def _add_missing(snapshot: Snapshot, found: dict[str, control_pb2.VolumeSummary]) -> None:
     """Notes the nodes that have lost the files of a volume. Their responses are newer than their reports."""
     lost = {(name, node.id) for node in snapshot.nodes for name in node.description.missing_volumes}
-    lost |= {(one.spec.name, one.home.node_id) for one in snapshot.table(kinds.VOLUME) if is_gone(snapshot, one)}
+    lost |= {
+        (one.spec.name, one.home.node_id)
+        for one in snapshot.table(kinds.VOLUME)
+        if is_missing_on_primary(snapshot, one)
+    }
     for name, node_id in sorted(lost):
         summary = _entry(found, name)
         if all(node.node_id != node_id for node in summary.nodes):
@@ -397,7 +403,7 @@ def _is_contained(
     snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node, copy: node_pb2.StoredCopy
 ) -> bool:
     found = candidates(snapshot, copy.name, also=node.id)
-    own, reported = on_node(found, volume.home.node_id, own=True), on_node(found, node.id, own=False)
+    own, reported = contents_on_node(found, volume.home.node_id, own=True), contents_on_node(found, node.id, own=False)
     if own is not None and reported is not None:
         return not volume.home.conflict and compare(own.contents, reported.contents) is Relation.OLDER
     return (copy.volume_id, copy.generation) == (volume.id, volume.home.generation)

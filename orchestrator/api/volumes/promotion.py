@@ -16,33 +16,33 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.volumes.checks import check_not_global, check_ready
 from orchestrator.api.volumes.releasing import places_named, release
-from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.queries.lookup import find, find_node
 from orchestrator.core.queries.volumes import volume_named
-from orchestrator.core.scheduler.empty_volumes import node_for_empty
+from orchestrator.core.scheduler.empty_volumes import node_for_empty_volume
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import candidates, on_node
-from orchestrator.core.volumes.copies import siblings
+from orchestrator.core.volumes.contents import candidates, contents_on_node
+from orchestrator.core.volumes.copies import sibling_volumes
 from orchestrator.core.volumes.dependents import warn_of_dependents
 from orchestrator.core.volumes.homes import (
+    command_to_allow_node_for_users,
     copies_of,
+    create_or_update,
     default_copy,
-    is_gone,
     is_lost,
-    left_behind,
+    is_missing_on_primary,
     newest_copy,
-    to_allow_users,
+    uncopied_sibling_volume,
     users_of,
-    written,
 )
-from orchestrator.core.volumes.promotion import take_promoted
+from orchestrator.core.volumes.promotion import apply_promotion
 from orchestrator.core.volumes.removal import check_idle
 from orchestrator.core.volumes.removed_nodes import forget_primary
-from orchestrator.core.volumes.sets import promoted_with
-from orchestrator.core.volumes.stranded import DataPlace, has_one_place, places_of, stranded
+from orchestrator.core.volumes.sets import volumes_promoted_with
+from orchestrator.core.volumes.stranded import DataPlace, has_one_place, places_of, stranded_places
 from orchestrator.core.volumes.usage import mounts_volume
-from orchestrator.features.findings.storage.remedies import caution, remedy_commands, to_unpin
+from orchestrator.features.findings.storage.remedies import commands_to_unpin, empty_start_warning, remedy_commands
 
 
 def promote(
@@ -86,22 +86,22 @@ def _promote_volume(
 ) -> list[Change]:
     volume = _to_promote(snapshot, request)
     name, primary = volume.spec.name, volume.home
-    left = {each.data.node_id for each in stranded(snapshot, places_of(snapshot, name))}
+    left = {each.data.node_id for each in stranded_places(snapshot, places_of(snapshot, name))}
     is_usable = bool(primary.node_id) and not (is_lost(snapshot, volume) or primary.conflict)
     if is_usable and not (request.empty and left):
         raise FailedPrecondition(
             f'volume "{name}" is on node "{snapshot.nodes.name_of(primary.node_id)}", which is up; to move it with all its '
             f"data: {swarmctl('volume move {} NODE', name)}"
         )
-    if is_gone(snapshot, volume):  # its tasks may still have the files open
+    if is_missing_on_primary(snapshot, volume):  # its tasks may still have the files open
         check_idle(snapshot, snapshot.nodes[primary.node_id], name)
     node = _node_to_promote(snapshot, volume, request)
     check_ready(node)
     found = candidates(snapshot, name, also=node.id)
-    copies, has_copy = copies_of(snapshot, volume), on_node(found, node.id, own=False) is not None
+    copies, has_copy = copies_of(snapshot, volume), contents_on_node(found, node.id, own=False) is not None
     is_own = not request.empty and (request.own or not has_copy)
     is_kept_copy = any(copy.node.id == node.id for copy in copies)
-    if (request.empty and (request.own or is_kept_copy)) or (is_own and not on_node(found, node.id, own=True)):
+    if (request.empty and (request.own or is_kept_copy)) or (is_own and not contents_on_node(found, node.id, own=True)):
         having = some_of([node_name(copy.node) for copy in copies]) or "no node"
         raise FailedPrecondition(f'copies of volume "{name}" are on: {having}; --empty is for a node without one')
     if not primary.node_id:
@@ -110,8 +110,8 @@ def _promote_volume(
     together[0].home.promoted_own, together[0].home.promoted_empty = is_own, request.empty
     if is_usable or not primary.node_id:  # no lease must expire first
         together[0].id = volume.id or ids()
-        take_promoted(snapshot, together[0], now)
-    return [written(snapshot, each) for each in together]
+        apply_promotion(snapshot, together[0], now)
+    return [create_or_update(snapshot, each) for each in together]
 
 
 def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> types_pb2.Volume:
@@ -144,8 +144,10 @@ def _node_to_promote(
     if request.own:
         raise InvalidArgument("node: say where the volume is")
     if request.empty:
-        if (node := node_for_empty(snapshot, volume)) is None:
-            unpin = to_unpin(snapshot, users_of(snapshot, volume), *_last_node(snapshot, volume)).removesuffix(" && ")
+        if (node := node_for_empty_volume(snapshot, volume)) is None:
+            unpin = commands_to_unpin(snapshot, users_of(snapshot, volume), *_last_node(snapshot, volume)).removesuffix(
+                " && "
+            )
             raise FailedPrecondition(
                 f'no node without a copy can run the tasks of volume "{volume.spec.name}"; '
                 + (f"first: {unpin}" if unpin else "they need an active node that meets their constraints")
@@ -185,22 +187,26 @@ def _promoted_together(
 ) -> list[types_pb2.Volume]:
     """The volume, its siblings and its set, promoted to the node. Raises FailedPrecondition if its tasks cannot run there."""
     name = volume.spec.name
-    if allow := to_allow_users(snapshot, volume, node):
+    if allow := command_to_allow_node_for_users(snapshot, volume, node):
         raise FailedPrecondition(
             f'constraints keep the tasks of volume "{name}" off "{node_name(node)}"; first: {allow}'
         )
-    if not is_empty and is_lost(snapshot, volume) and (other := left_behind(snapshot, volume, node)):
-        restore = swarmctl("volume restore --restart --node {} {}", reference(snapshot, node), other)
-        empty = swarmctl("volume promote --empty --node {} {}", reference(snapshot, node), other)
+    if not is_empty and is_lost(snapshot, volume) and (other := uncopied_sibling_volume(snapshot, volume, node)):
+        restore = swarmctl("volume restore --restart --node {} {}", node_reference(snapshot, node), other)
+        empty = swarmctl("volume promote --empty --node {} {}", node_reference(snapshot, node), other)
         others = warn_of_dependents(snapshot, users_of(snapshot, volume_named(snapshot, other)))
         raise FailedPrecondition(
             f'the tasks of volume "{name}" also need "{other}", which has no copy; {others}'
             f"{'First' if others else 'first'} restore it: {restore} < ARCHIVE, or give it up: {empty}"
         )
     together = [copy_of(volume)]
-    of_set = [each for each in promoted_with(snapshot, volume) if not to_allow_users(snapshot, each, node)]
+    of_set = [
+        each
+        for each in volumes_promoted_with(snapshot, volume)
+        if not command_to_allow_node_for_users(snapshot, each, node)
+    ]
     # A task needs all its volumes on one node.
-    for sibling in {each.id: each for each in (*siblings(snapshot, volume), *of_set)}.values():
+    for sibling in {each.id: each for each in (*sibling_volumes(snapshot, volume), *of_set)}.values():
         copy = default_copy(snapshot, sibling, node.id) if sibling.home.node_id == volume.home.node_id else None
         if copy is not None:
             together.append(copy_of(sibling))
@@ -215,8 +221,8 @@ def is_managed(snapshot: Snapshot, name: str) -> bool:
 
 def advice_without_primary(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
     """Like `remedy_commands`, for a volume that has no copies or backups and was never moved."""
-    unpin = to_unpin(snapshot, [service], *_last_node(snapshot, volume_named(snapshot, name)))
+    unpin = commands_to_unpin(snapshot, [service], *_last_node(snapshot, volume_named(snapshot, name)))
     empty = unpin + swarmctl("volume promote --empty {}", name)
     restore = unpin + swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name)
     commands = empty if quorum_of(service.spec) else f"{restore}, or without a backup: {empty}"
-    return caution(snapshot, service) + commands
+    return empty_start_warning(snapshot, service) + commands

@@ -17,9 +17,9 @@ from orchestrator.core.store import Change, Remove, Snapshot, Update, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.dependents import warn_of_dependents
 from orchestrator.core.volumes.directories import directories_of_service
-from orchestrator.core.volumes.homes import to_allow
-from orchestrator.core.volumes.slot_data import released, with_data
-from orchestrator.core.volumes.stranded import DataPlace, places_of, stranded
+from orchestrator.core.volumes.homes import command_to_allow_node
+from orchestrator.core.volumes.slot_data import released_entry, with_data
+from orchestrator.core.volumes.stranded import DataPlace, places_of, stranded_places
 
 
 def places_named(snapshot: Snapshot, reference: str) -> list[DataPlace]:
@@ -48,7 +48,7 @@ def release(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, place
         raise InvalidArgument(
             f"{request.reference} has no copies; {others}{'To' if others else 'to'} start without it: {empty}"
         )
-    if not (chosen := stranded(snapshot, places)):
+    if not (chosen := stranded_places(snapshot, places)):
         nodes = some_of(sorted({snapshot.nodes.name_of(each.data.node_id) for each in places}))
         reason = f", because its tasks can run on {nodes}" if nodes else ""
         raise FailedPrecondition(f"no task waits for {request.reference}{reason}")
@@ -57,7 +57,9 @@ def release(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, place
     for service in {each.service.id: each.service for each in chosen}.values():
         if node is not None:
             _check_may_run(service, node)
-        entries = [released(each.data, node.id if node else "") for each in chosen if each.service.id == service.id]
+        entries = [
+            released_entry(each.data, node.id if node else "") for each in chosen if each.service.id == service.id
+        ]
         changes.append(Update(with_data(snapshot, service, entries)))
     volumes = (snapshot.volumes.in_slot(each.data.name, each.service.spec.name, each.data.slot) for each in chosen)
     moving = {volume.id for volume in volumes if volume is not None and volume.HasField("namesake")}
@@ -66,7 +68,7 @@ def release(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, place
 
 def _check_may_run(service: types_pb2.Service, node: types_pb2.Node) -> None:
     check_ready(node)
-    if allow := to_allow(service, node):
+    if allow := command_to_allow_node(service, node):
         raise FailedPrecondition(
             f'constraints keep the tasks of service "{service.spec.name}" off "{node_name(node)}"; first: {allow}'
         )

@@ -18,7 +18,7 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of
 def attach_containers(snapshot: Snapshot, pool_of: Callable[[str], AddressPool | None]) -> Iterable[Change]:
     """Allocates for new requests and releases the addresses of withdrawn ones. `pool_of` returns a network's addresses."""
     nodes = sorted(snapshot.nodes.with_attachments(), key=lambda node: node.id)
-    owners = cache(partial(_owners, nodes))  # most rounds have no new request
+    owners = cache(partial(_node_ids_by_container, nodes))  # most rounds have no new request
     for node in nodes:
         wanted = list(node.description.attachments)
         if wanted == [result.request for result in node.attachments]:
@@ -38,7 +38,7 @@ def attach_containers(snapshot: Snapshot, pool_of: Callable[[str], AddressPool |
             yield Update(changed)
 
 
-def _owners(nodes: Iterable[Node]) -> dict[str, str]:
+def _node_ids_by_container(nodes: Iterable[Node]) -> dict[str, str]:
     """The id of the node of each container that has an address. A node that is down may have joined again as another one."""
     alive = (node for node in nodes if node.status.state != NODE_STATE_DOWN)
     return {

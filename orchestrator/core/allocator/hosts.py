@@ -34,26 +34,28 @@ def networks_of(nodes: Iterable[Node]) -> dict[ipaddress.IPv4Network, list[Node]
     """The networks that the hosts have or route to, each with its nodes."""
     found: dict[ipaddress.IPv4Network, list[Node]] = {}
     for node in nodes:
-        for network in filter(None, map(_parsed, node.description.host_networks)):
+        for network in filter(None, map(_parse_network, node.description.host_networks)):
             found.setdefault(network, []).append(node)
     return found
 
 
 @lru_cache(maxsize=4096)
-def _parsed(text: str) -> ipaddress.IPv4Network | None:
+def _parse_network(text: str) -> ipaddress.IPv4Network | None:
     try:
         return ipaddress.IPv4Network(text)
     except ValueError:
         return None
 
 
-def node_within(subnet: ipaddress.IPv4Network, nodes: Iterable[Node]) -> tuple[Node, ipaddress.IPv4Address] | None:
+def first_node_in_subnet(
+    subnet: ipaddress.IPv4Network, nodes: Iterable[Node]
+) -> tuple[Node, ipaddress.IPv4Address] | None:
     """The first node that joined with an address in `subnet`, and that address."""
     found = [(node, address) for node in nodes for address in addresses_of([node]) if address in subnet]
     return min(found, key=lambda pair: pair[0].number, default=None)
 
 
-def network_around(host: str, networks: Iterable[Network]) -> Network | None:
+def network_containing(host: str, networks: Iterable[Network]) -> Network | None:
     """The network whose allocated or requested subnet contains the host's address, or None."""
     address = ipv4(host)
     if address is None:

@@ -68,11 +68,13 @@ class NetworkPool:
         hosts = [*map(ipaddress.IPv4Network, addresses_of(nodes)), *networks_of(nodes)]
         for avoided in map(Ranges, (map(site_of, hosts), hosts, (one for one in hosts if not is_summary(one)))):
             yield from (
-                one for one in _candidates(self._snapshot) if not (self._used.overlap(one) or avoided.overlap(one))
+                one
+                for one in _candidate_subnets(self._snapshot)
+                if not (self._used.overlap(one) or avoided.overlap(one))
             )
 
 
-def _candidates(snapshot: Snapshot) -> Iterator[ipaddress.IPv4Network]:
+def _candidate_subnets(snapshot: Snapshot) -> Iterator[ipaddress.IPv4Network]:
     spec = snapshot.cluster.spec if snapshot.cluster is not None else None
     pools = (spec.address_pools if spec is not None else None) or (*DEFAULT_POOLS, SPARE_POOL)
     length = (spec.subnet_prefix_length if spec is not None else 0) or DEFAULT_PREFIX_LENGTH
@@ -110,7 +112,7 @@ class AddressPool:
         if number is None:
             self._full = True  # avoids searching the whole subnet again in this step
             return None
-        address = _dotted(number)
+        address = _format_ipv4(number)
         self._taken.add(address)
         return address
 
@@ -120,7 +122,7 @@ class AddressPool:
         first, last = int(self._subnet.network_address) + 1, int(self._subnet.broadcast_address) - 1
         if not first <= number <= last or self._is_taken(number):
             return False
-        self._taken.add(_dotted(number))
+        self._taken.add(_format_ipv4(number))
         return True
 
     def take_virtual_ip(self, text: str) -> bool:
@@ -136,7 +138,7 @@ class AddressPool:
         self._full = False
 
     def _is_taken(self, number: int) -> bool:
-        address = _dotted(number)
+        address = _format_ipv4(number)
         is_known = address in self._taken or address in self._held or address in self._reserved
         return is_known or self._services.is_virtual_ip(self.network.id, address)
 
@@ -147,7 +149,7 @@ class AddressPool:
         )
 
 
-def _dotted(number: int) -> str:
+def _format_ipv4(number: int) -> str:
     """The same as `str(IPv4Address(number))`, but several times faster. Searching a crowded subnet needs many calls."""
     return f"{number >> 24}.{number >> 16 & 255}.{number >> 8 & 255}.{number & 255}"
 

@@ -15,7 +15,7 @@ from orchestrator.core.queries.task_networks import is_ingress
 from orchestrator.core.store import Snapshot
 
 
-def publish(
+def assign_published_ports(
     snapshot: Snapshot,
     service: Service,
     reserved: set[PortKey],
@@ -27,7 +27,7 @@ def publish(
     `reserved` contains the ports that this step gave to other services. This function adds the new ones. `host_mode`
     returns `host_mode_ports`, and is called only if a number must be chosen."""
     mine = set(port_keys(port for port in service.spec.ports if port.published_port))
-    kept = _chosen_before(service, mine)
+    kept = _current_port_numbers(service, mine)
     published: list[PortConfig] = []
     for port in service.spec.ports:
         chosen = PortConfig()
@@ -48,7 +48,7 @@ def publish(
                     or (owner is not None and owner.id != service.id)
                 )
 
-            own = kept.get(_identity(port), [])
+            own = kept.get(_port_identity(port), [])
             found = next((number for number in own if not taken(number)), None)
             found = found or rotation.next("port", *rotation.port_range, taken)
             if found is None:
@@ -75,17 +75,17 @@ def host_mode_ports(snapshot: Snapshot) -> dict[PortKey, set[str]]:
     return found
 
 
-def _chosen_before(service: Service, requested: set[PortKey]) -> dict[tuple[int, str, bool], list[int]]:
+def _current_port_numbers(service: Service, requested: set[PortKey]) -> dict[tuple[int, str, bool], list[int]]:
     """The current numbers of the service's ports, which it can keep. A target port may be published several times.
 
     Numbers that the allocator chose come before numbers that the user once chose."""
     found: dict[tuple[int, str, bool], list[int]] = {}
     for port in sorted(service.published_ports, key=lambda port: not FIRST_PORT <= port.published_port <= LAST_PORT):
         if port_key(port) not in requested:
-            found.setdefault(_identity(port), []).append(port.published_port)
+            found.setdefault(_port_identity(port), []).append(port.published_port)
     return found
 
 
-def _identity(port: PortConfig) -> tuple[int, str, bool]:
+def _port_identity(port: PortConfig) -> tuple[int, str, bool]:
     """Identifies a port across updates of the spec, so that it can keep its number."""
     return port.target_port, port_key(port)[0], is_ingress(port)

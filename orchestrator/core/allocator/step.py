@@ -33,12 +33,12 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.allocator.attachments import attach_containers
 from orchestrator.core.allocator.networks import AddressPool, NetworkPool, needs_allocation
-from orchestrator.core.allocator.ports import host_mode_ports, publish
+from orchestrator.core.allocator.ports import assign_published_ports, host_mode_ports
 from orchestrator.core.allocator.rotation import Rotation
 from orchestrator.core.queries.task_networks import needs_ingress, networks_of
 from orchestrator.core.queries.team_rules import limits_for, set_limits
 from orchestrator.core.store import Change, Decision, Kind, Snapshot, Update, copy_of, kinds
-from orchestrator.core.store.decisions import Waiting, waiting_because
+from orchestrator.core.store.decisions import Waiting, set_waiting_reason
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.states import is_confirmed_stopped, needs_old_address
 from orchestrator.core.store.task_table import slot_key
@@ -51,7 +51,7 @@ def step(
     snapshot: Snapshot, services: Iterable[str] | None, now: float, rotation: Rotation, faults: Faults = STRICT
 ) -> Decision:
     """Allocates for all networks, the given services (None means all) and all new tasks. `now` is the wall-clock time."""
-    changes: list[Change] = _networks(snapshot, rotation, faults)
+    changes: list[Change] = _allocate_networks(snapshot, rotation, faults)
     if changes:
         snapshot = snapshot.with_changes(changes)
     allocation = _Allocation(snapshot, now, rotation)
@@ -99,10 +99,10 @@ def waits(snapshot: Snapshot, service_id: str) -> bool:
     if service.spec.endpoint_mode == ENDPOINT_MODE_DNSRR:
         return False
     wanted = [network_id for network_id, _ in networks_of(snapshot, service.spec.task)]
-    return [vip.network_id for vip in service.virtual_ips] != wanted or bool(_lacking_addresses(service))
+    return [vip.network_id for vip in service.virtual_ips] != wanted or bool(_missing_virtual_ips(service))
 
 
-def _lacking_addresses(service: Service) -> dict[str, str]:
+def _missing_virtual_ips(service: Service) -> dict[str, str]:
     """The virtual IPs that the service asks for and does not have yet, by network."""
     held = {vip.network_id: vip.address for vip in service.virtual_ips}
     asked = {each.network: each.virtual_ip for each in service.spec.task.networks if each.virtual_ip}
@@ -113,11 +113,11 @@ def _why_incomplete(service: Service) -> str:
     """Why the tasks of a service must wait for its own allocation. Empty if they need not."""
     if len(service.published_ports) != len(service.spec.ports):
         return "no published port is free between 30000 and 32767"
-    lacking = _lacking_addresses(service)
+    lacking = _missing_virtual_ips(service)
     return f"the address {min(lacking.values())} of its service is in use" if lacking else ""
 
 
-def _networks(snapshot: Snapshot, rotation: Rotation, faults: Faults) -> list[Change]:
+def _allocate_networks(snapshot: Snapshot, rotation: Rotation, faults: Faults) -> list[Change]:
     waiting = sorted(
         (network for network in snapshot.networks if needs_allocation(snapshot, network)), key=lambda n: n.id
     )
@@ -133,7 +133,7 @@ def _networks(snapshot: Snapshot, rotation: Rotation, faults: Faults) -> list[Ch
     return changes
 
 
-class _Needs(NamedTuple):
+class _TaskTemplate(NamedTuple):
     """The networks and fields that the allocator gives to every new task of one revision."""
 
     networks: Sequence[tuple[str, Sequence[str]]]  # the id of each, with the aliases there
@@ -148,7 +148,7 @@ class _Allocation:
         self.now = now
         self.at = timestamp(now)
         self.rotation = rotation
-        self._needs: dict[str, _Needs | Waiting | None] = {}  # by revision
+        self._needs: dict[str, _TaskTemplate | Waiting | None] = {}  # by revision
         self.pools: dict[str, AddressPool] = {}
         self.reserved_ports: set[PortKey] = set()
         self.services: dict[str, Service] = {}  # as they are after this step
@@ -175,13 +175,15 @@ class _Allocation:
     def _ports(self, service: Service) -> list[PortConfig] | None:
         if not service.spec.ports:
             return []
-        return publish(self.snapshot, service, self.reserved_ports, self.rotation, lambda: self._host_mode)
+        return assign_published_ports(
+            self.snapshot, service, self.reserved_ports, self.rotation, lambda: self._host_mode
+        )
 
     def _virtual_ips(self, service: Service) -> list[VirtualIp] | None:
         """One virtual IP for each network of the service. None if a network has no free address."""
         if service.spec.endpoint_mode == ENDPOINT_MODE_DNSRR:
             return []
-        lacking = _lacking_addresses(service)
+        lacking = _missing_virtual_ips(service)
         existing = {vip.network_id: vip for vip in service.virtual_ips if vip.network_id not in lacking}
         wanted: list[VirtualIp] = []
         given: list[tuple[AddressPool, str]] = []
@@ -198,7 +200,7 @@ class _Allocation:
             wanted.append(VirtualIp(network_id=network_id, address=address))
         return wanted
 
-    def _needs_of(self, revision_id: str, service_id: str) -> _Needs | Waiting | None:
+    def _needs_of(self, revision_id: str, service_id: str) -> _TaskTemplate | Waiting | None:
         """What each task of the revision gets, or why they all wait. None if the revision or its service is gone."""
         revision = self.snapshot.revisions.get(revision_id)
         service = self.services.get(service_id) or self.snapshot.services.get(service_id)
@@ -218,7 +220,7 @@ class _Allocation:
             host_ports=[port for port in service.published_ports if port.mode == PUBLISH_MODE_HOST],
         )
         set_limits(common, limits_for(self.snapshot, service.spec.name))
-        return _Needs(networks, common)
+        return _TaskTemplate(networks, common)
 
     def task(self, task: Task) -> Iterable[Change]:
         revision_id = task.revision_id
@@ -265,7 +267,7 @@ class _Allocation:
         yield Update(allocated)
 
     def _wait(self, task: Task, reason: Waiting) -> Iterable[Change]:
-        return waiting_because(self.now, task, reason)
+        return set_waiting_reason(self.now, task, reason)
 
     def _why_no_address(self, task: Task, full: Sequence[Network]) -> Waiting:
         held = {one.network_id for other in _predecessors(self.snapshot, task) for one in other.attachments}

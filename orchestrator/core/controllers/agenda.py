@@ -15,8 +15,8 @@ from typing import Any
 
 from orchestrator.core.controllers.pace import HandoverLimiter
 from orchestrator.core.controllers.service_view import ServiceView, Slot
-from orchestrator.core.controllers.slots import is_quiet
-from orchestrator.core.controllers.updates import is_watched
+from orchestrator.core.controllers.slots import needs_no_action
+from orchestrator.core.controllers.updates import is_slot_monitored
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.update_defaults import slots_at_once
 from orchestrator.core.store import Snapshot
@@ -77,7 +77,12 @@ class Agenda:
 
         Only the slots that the service keeps (`limiter.slots`) can become idle."""
         for slot in limiter.slots:
-            if not is_quiet(view, slot) or slot.leaving or limiter.waits_for(slot) or is_watched(view, slot):
+            if (
+                not needs_no_action(view, slot)
+                or slot.leaving
+                or limiter.waits_for(slot)
+                or is_slot_monitored(view, slot)
+            ):
                 continue
             if view.is_dirty(slot.newest):
                 if not is_healthy(slot.newest):

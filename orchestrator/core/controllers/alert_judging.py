@@ -23,11 +23,11 @@ from swarm.basics.clock import seconds_of
 from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 from swarm.v1.types_pb2 import Service, Task
 
-from orchestrator.core.controllers.firing import History, firing_since, holds_now
+from orchestrator.core.controllers.firing import History, firing_since, is_expression_true
 from orchestrator.core.controllers.recovery import recovered_at
-from orchestrator.core.queries.roles import may_take_blame
-from orchestrator.core.queries.scraping import is_labelled, scraped_tasks
-from orchestrator.core.queries.stacks import services_beside
+from orchestrator.core.queries.roles import may_fail_with_stack
+from orchestrator.core.queries.scraping import has_scrape_label, scraped_tasks
+from orchestrator.core.queries.stacks import services_in_same_stack
 from orchestrator.core.services.alert_watch import (
     FIGURES_TIMEOUT,
     Condition,
@@ -50,7 +50,7 @@ class Evidence(NamedTuple):
     problem: str = ""  # why its figures are missing
 
 
-def began_at(service: Service) -> float:
+def change_started_at(service: Service) -> float:
     return seconds_of((service.canary if service.HasField("canary") else service.update_status).started_at)
 
 
@@ -71,19 +71,21 @@ def judge_by_alerts(
     the time of its second scrape by Prometheus. `now` is the wall-clock time."""
     replaced_at = seconds_of(watch_of(service).replaced_at) or inf
     times = _scrape_times(snapshot, service, scraped)
-    recovered = recovered_at(snapshot, services_beside(snapshot, service), began_at(service))
-    counts_from = max(min(times), recovered, began_at(service))
+    recovered = recovered_at(snapshot, services_in_same_stack(snapshot, service), change_started_at(service))
+    counts_from = max(min(times), recovered, change_started_at(service))
     attempts = _earlier_attempts(snapshot, service)
-    judging = [each for each in evidence if not _why_excused(each, attempts)]
-    for each in judging if _may_be_cause(snapshot, service) else ():
+    judging = [each for each in evidence if not _why_alert_is_ignored(each, attempts)]
+    for each in judging if _may_have_caused_alert(snapshot, service) else ():
         counted = {at: holds for at, holds in each.lately.items() if at >= counts_from}
         if firing_since(counted, each.condition.duration) is not None:
             summary = each.condition.alert.summary
             return with_verdict(service, failure=f"{each.condition} fired" + (f": {summary}" if summary else ""))
     if replaced_at == inf:
         return None
-    reasons = [f"{each.condition} {why}" for each in evidence if (why := _why_excused(each, attempts) or each.problem)]
-    if judging and not _is_over(judging, max(*times, counts_from)):
+    reasons = [
+        f"{each.condition} {why}" for each in evidence if (why := _why_alert_is_ignored(each, attempts) or each.problem)
+    ]
+    if judging and not _have_alerts_stayed_quiet(judging, max(*times, counts_from)):
         if (is_unscraped := max(times) == inf) and now < replaced_at + FIGURES_TIMEOUT:
             return None
         if not is_unscraped and now < latest_end(service, [each.condition for each in judging]):
@@ -104,7 +106,7 @@ def with_verdict(service: Service, *, failure: str = "", unjudged: Collection[st
 def _scrape_times(snapshot: Snapshot, service: Service, scraped: Mapping[str, float]) -> list[float]:
     """When Prometheus had two samples that each new task may have influenced. Infinite for a task that lacks them."""
     tasks = sampled_tasks(snapshot, service)
-    if is_labelled(service):
+    if has_scrape_label(service):
         return [scraped.get(task.id, inf) for task in tasks] or [inf]
     return [seconds_of(task.status.recorded_at) + 2 * SCRAPE_INTERVAL for task in tasks] or [
         inf
@@ -119,14 +121,19 @@ def _earlier_attempts(snapshot: Snapshot, service: Service) -> list[Task]:
         for each in snapshot.revisions.of_service(service.id)
         if each.spec.task == wanted and each.number not in service.served_revisions
     )
-    return [task for each in revisions for task in snapshot.tasks.of_revision(each.id) if _ran_before(task, service)]
+    return [
+        task
+        for each in revisions
+        for task in snapshot.tasks.of_revision(each.id)
+        if _is_from_earlier_attempt(task, service)
+    ]
 
 
-def _ran_before(task: Task, service: Service) -> bool:
-    return seconds_of(task.meta.created_at) < began_at(service) and not is_wanted(task)
+def _is_from_earlier_attempt(task: Task, service: Service) -> bool:
+    return seconds_of(task.meta.created_at) < change_started_at(service) and not is_wanted(task)
 
 
-def _why_excused(evidence: Evidence, attempts: Sequence[Task]) -> str:
+def _why_alert_is_ignored(evidence: Evidence, attempts: Sequence[Task]) -> str:
     """Why this alert cannot fail the change, for example because it was already firing. Empty if it can.
 
     `attempts` are the tasks of earlier attempts to deploy this version."""
@@ -134,25 +141,29 @@ def _why_excused(evidence: Evidence, attempts: Sequence[Task]) -> str:
         return evidence.problem or "has no figures from before"
     since = firing_since(evidence.before, evidence.condition.duration)
     if since is None:
-        return "was active before" if holds_now(evidence.before) else ""
+        return "was active before" if is_expression_true(evidence.before) else ""
     has_seen_start = since > min(evidence.before)
     ran_then = any(seconds_of(task.meta.created_at) <= since <= seconds_of(task.meta.updated_at) for task in attempts)
     return "" if has_seen_start and ran_then else "was active before"
 
 
-def _is_over(judging: Sequence[Evidence], since: float) -> bool:
+def _have_alerts_stayed_quiet(judging: Sequence[Evidence], since: float) -> bool:
     """Whether each alert has been observed for its whole duration after `since`, and its expression is false now."""
     return all(
-        max(each.lately, default=0.0) > since + each.condition.duration and not holds_now(each.lately)
+        max(each.lately, default=0.0) > since + each.condition.duration and not is_expression_true(each.lately)
         for each in judging
     )
 
 
-def _may_be_cause(snapshot: Snapshot, service: Service) -> bool:
-    watched = (each for each in services_beside(snapshot, service) if _is_watched_or_failed(snapshot, each, service))
-    return may_take_blame(snapshot, service, watched)
+def _may_have_caused_alert(snapshot: Snapshot, service: Service) -> bool:
+    watched = (
+        each for each in services_in_same_stack(snapshot, service) if _is_watched_or_failed(snapshot, each, service)
+    )
+    return may_fail_with_stack(snapshot, service, watched)
 
 
 def _is_watched_or_failed(snapshot: Snapshot, other: Service, service: Service) -> bool:
-    has_failed = bool(other.update_status.reason) and seconds_of(other.update_status.started_at) >= began_at(service)
+    has_failed = bool(other.update_status.reason) and seconds_of(other.update_status.started_at) >= change_started_at(
+        service
+    )
     return has_failed or bool(watch_of(other).verdict.failure or awaited_conditions(snapshot, other))

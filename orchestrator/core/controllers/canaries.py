@@ -21,11 +21,11 @@ from swarm.v1.types_pb2 import (
     UpdateStatus,
 )
 
-from orchestrator.core.controllers.modes.replicated import victims_first
+from orchestrator.core.controllers.modes.replicated import scale_down_order
 from orchestrator.core.controllers.pace import HandoverLimiter
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.core.controllers.slots import reconcile_slot
-from orchestrator.core.controllers.updates import failures
+from orchestrator.core.controllers.updates import update_failure_in_slots
 from orchestrator.core.queries.update_status import set_status
 from orchestrator.core.services.alert_watch import await_verdict
 from orchestrator.core.services.update_defaults import failure_action
@@ -59,13 +59,19 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
     current = [slot for slot in slots if slot.is_canary]
     view = canary_state(own)
     if view is None:
-        return Decision(tuple(stop(task) for slot in current if not _lingers(own, slot) for task in slot.current))
+        return Decision(
+            tuple(
+                stop(task) for slot in current if not _keeps_serving_after_promotion(own, slot) for task in slot.current
+            )
+        )
     wanted = view.service.spec.mode.replicated.replicas
-    fitting = victims_first(view, [slot for slot in current if not view.is_dirty(slot.newest)])
+    fitting = scale_down_order(view, [slot for slot in current if not view.is_dirty(slot.newest)])
     stay = fitting[max(0, len(fitting) - wanted) :]
     canary = own.service.canary
-    if not canary.failure and (what := failures(view, stay, wanted) or canary.alert_watch.verdict.failure):
-        return Decision((Update(_failed(own, what)),))
+    if not canary.failure and (
+        what := update_failure_in_slots(view, stay, wanted) or canary.alert_watch.verdict.failure
+    ):
+        return Decision((Update(_with_failed_canary(own, what)),))
     kept = {slot.key for slot in stay}
     changes: list[Change] = [stop(task) for slot in current if slot.key not in kept for task in slot.current]
     busy = {*opened, *(slot.key for slot in slots if slot.current or slot.leaving)}
@@ -76,19 +82,19 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
     decisions = [reconcile_slot(view, slot, limiter) for slot in stay]
     changes += [change for decision in decisions for change in decision.changes]
     if len(stay) == wanted and all(is_serving(slot.newest) for slot in stay):
-        decisions.append(watched := _await_conditions(own))
+        decisions.append(watched := _await_alert_verdict(own))
         changes += watched.changes
     return Decision(tuple(changes), earliest([decision.wake_at for decision in decisions]))
 
 
-def _await_conditions(view: ServiceView) -> Decision:
+def _await_alert_verdict(view: ServiceView) -> Decision:
     """Begins or continues the wait for the verdict of the stack's alerts, once all tasks of the canary serve."""
     changed = copy_of(view.service)
     deadline = await_verdict(view.snapshot, changed, view.now)
     return Decision(() if changed == view.service else (Update(changed),), deadline)
 
 
-def _lingers(view: ServiceView, slot: Slot) -> bool:
+def _keeps_serving_after_promotion(view: ServiceView, slot: Slot) -> bool:
     """Whether a task of a promoted canary keeps serving while the regular replicas are updated."""
     task = slot.newest
     is_useful = is_serving(task) and not task.verdict.failure and view.node_condition(task) is NodeCondition.OK
@@ -96,7 +102,7 @@ def _lingers(view: ServiceView, slot: Slot) -> bool:
     return is_promoted and is_useful and not slot.older and view.service.spec.mode.replicated.replicas > 0
 
 
-def _failed(view: ServiceView, what: str) -> Service:
+def _with_failed_canary(view: ServiceView, what: str) -> Service:
     """A copy of the service after its canary has failed. The failure action pauses the canary, or rolls it back."""
     service = copy_of(view.service)
     if failure_action(view.snapshot, service.spec) != FAILURE_ACTION_ROLLBACK:

@@ -45,7 +45,7 @@ from orchestrator.core.controllers.nodes import orphan_tasks
 from orchestrator.core.controllers.reaper import reap_service, reap_versions
 from orchestrator.core.controllers.services import reconcile_service
 from orchestrator.core.controllers.team_limits import renew_limits
-from orchestrator.core.controllers.volumes.evictions import concerns_moves
+from orchestrator.core.controllers.volumes.evictions import may_affect_volume_moves
 from orchestrator.core.controllers.volumes.primaries import VOLUMES_STEP, VolumePrimaries
 from orchestrator.core.images.holders import ImageHolders
 from orchestrator.core.queries.pods import Pod, check_pod, pods_of
@@ -66,7 +66,7 @@ from orchestrator.core.store.states import is_ended, is_serving
 from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes.contents import may_conflict
 from orchestrator.core.volumes.discarding import discard_volumes
-from orchestrator.core.volumes.given_volumes import before_forgetting
+from orchestrator.core.volumes.given_volumes import record_volumes_of_removed_tasks
 from orchestrator.core.volumes.homes import possible_users
 from orchestrator.core.volumes.left_directories import remember_directories
 
@@ -156,7 +156,7 @@ class ControlCore:
                 self.task_leases.touch_writers()
                 self.node_cache.touch_claims(snapshot, change.id)
                 self._discards = True
-                self._touch_services([change.id, *_in_quorum_with(snapshot, change.old)])
+                self._touch_services([change.id, *_quorum_service_ids(snapshot, change.old)])
                 self._versions |= isinstance(change.old, Service) and any(route_secrets(change.old.spec.routes))
             elif isinstance(obj, Network):
                 self._networks = True
@@ -165,20 +165,22 @@ class ControlCore:
             elif isinstance(obj, Volume | VolumePattern):
                 self._volumes_at = 0.0
                 self.volume_primaries.at_rest.discard(obj.spec.name)
-                self._touch_services(_users(snapshot, obj.spec.name))
+                self._touch_services(_ids_of_mounting_services(snapshot, obj.spec.name))
             elif change.kind is kinds.NODE:
                 self.node_cache.touch(change.id)
                 self._attachments |= _attachments(change.old) != _attachments(change.new)
                 self._touch_contents(snapshot, change)
-                if _matters(change):
+                if _node_change_matters(change):
                     nodes.add(change.id)
-            elif change.kind in (kinds.CLUSTER, kinds.TEAM) and _settings(change.old) != _settings(change.new):
+            elif change.kind in (kinds.CLUSTER, kinds.TEAM) and _shared_settings(change.old) != _shared_settings(
+                change.new
+            ):
                 self.touch_all(snapshot)
         if nodes:
             self._touch_nodes(snapshot, nodes)
 
     def _touch_moves(self, change: ObjectChange) -> None:
-        if concerns_moves(change, is_blocked=self.volume_primaries.is_blocked):
+        if may_affect_volume_moves(change, is_blocked=self.volume_primaries.is_blocked):
             self._volumes_at = 0.0
 
     def _touch_task(self, snapshot: Snapshot, change: ObjectChange, task: Task) -> None:
@@ -199,14 +201,14 @@ class ControlCore:
         conflict."""
         old, new = _volume_reports(change.old), _volume_reports(change.new)
         self._discards |= old != new
-        if _matters(change):
+        if _node_change_matters(change):
             self.volume_primaries.at_rest.clear()
-        if _matters(change) or old != new:
+        if _node_change_matters(change) or old != new:
             self._volumes_at = 0.0
         for name in {name for name, *_ in old ^ new}:
             self.volume_primaries.at_rest.discard(name)
             if may_conflict(snapshot, name):
-                self._touch_services(_users(snapshot, name))
+                self._touch_services(_ids_of_mounting_services(snapshot, name))
 
     def _touch_nodes(self, snapshot: Snapshot, node_ids: set[str]) -> None:
         """Makes the next round look at these nodes and at the services that they affect.
@@ -241,7 +243,7 @@ class ControlCore:
         return snapshot.size()
 
     def _effort(self, snapshot: Snapshot, now: float) -> int:
-        services = self._services | _due(self._service_wakes, now)
+        services = self._services | _due_ids(self._service_wakes, now)
         specs = sum(each.ByteSize() for each in filter(None, map(snapshot.services.get, services)))
         overhead = SLOTS_PER_SERVICE * len(services) + specs // SPEC_BYTES_PER_SLOT
         unusual = earliest([self._rebalance_at, self._volumes_at])
@@ -260,23 +262,25 @@ class ControlCore:
         commit fails."""
         if renewed := self._renew_limits(snapshot):  # alone, because the other steps change the same tasks
             return Decision(renewed, now)
-        services = self._with_related(snapshot, self._services | _due(self._service_wakes, now))
+        services = self._with_related(snapshot, self._services | _due_ids(self._service_wakes, now))
         if dependent := {waiting for waiting, awaited in self._dependent.items() if awaited in services}:
             services |= self._with_related(snapshot, dependent)
-        nodes = self._nodes | _due(self._node_wakes, now)
+        nodes = self._nodes | _due_ids(self._node_wakes, now)
         networks, versions = self._networks, self._versions
         self._undecided = (services | self._waiting, nodes, networks, versions)
         self._services, self._nodes, self._networks = set(), set(), False
 
-        moved = [*self._move_volumes(snapshot, now, steady), *self._time_leases(snapshot, now, steady)]
+        moved = [*self._move_volumes(snapshot, now, steady), *self._update_leases(snapshot, now, steady)]
         if moved:
             snapshot, effects = apply_changes(snapshot, moved, None)
             self.touch(snapshot, effects)
             services |= self._with_related(snapshot, self._services)
-        snapshot, discarded = _applied(snapshot, self._discard_volumes(snapshot, now) | self._leave(snapshot, services))
-        parts = {**self._keep_mesh(snapshot, now), **self._control(snapshot, services, nodes, now)}
-        provisional, controlled = _applied(snapshot, parts | self._reap_versions(snapshot))
-        provisional, moves = _applied(provisional, self._rebalance(provisional, now, nodes_changed=bool(nodes)))
+        snapshot, discarded = _apply_parts(
+            snapshot, self._discard_volumes(snapshot, now) | self._leave(snapshot, services)
+        )
+        parts = {**self._keep_mesh(snapshot, now), **self._run_controllers(snapshot, services, nodes, now)}
+        provisional, controlled = _apply_parts(snapshot, parts | self._reap_versions(snapshot))
+        provisional, moves = _apply_parts(provisional, self._rebalance(provisional, now, nodes_changed=bool(nodes)))
         changes = [*controlled, *moves]
         pending: list[Task] = []
         if services or networks or self._attachments or self._waiting or provisional.tasks.unplaced_count():
@@ -286,14 +290,14 @@ class ControlCore:
         self._placing_at = None
         if provisional.tasks.unplaced_count():
             self.node_cache.touch_decided(snapshot, changes)
-            if begun := self.volume_primaries.meet_new_tasks(provisional, now, self.faults, self.new_id):
+            if begun := self.volume_primaries.begin_moves_for_new_tasks(provisional, now, self.faults, self.new_id):
                 provisional, changes = provisional.with_changes(begun), [*changes, *begun]
             placed = scheduler.step(provisional, now, self.node_cache, pending, self.faults)
             changes, self._placing_at = [*changes, *placed.changes], placed.wake_at
         with self.faults.guard("the keeper of images"):
             changes += self.image_holders.step(snapshot, now)
         with self.faults.guard(VOLUMES_STEP):
-            changes += before_forgetting(snapshot, provisional, controlled)
+            changes += record_volumes_of_removed_tasks(snapshot, provisional, controlled)
         self._retry_faults(now)
         merged = sorted(merge_changes([*moved, *discarded, *changes]), key=_commit_order)
         return Decision(tuple(merged), self.wake_at())
@@ -331,7 +335,7 @@ class ControlCore:
                 return primaries.changes
         return ()
 
-    def _time_leases(self, snapshot: Snapshot, now: float, steady: float) -> Sequence[Change]:
+    def _update_leases(self, snapshot: Snapshot, now: float, steady: float) -> Sequence[Change]:
         with self.faults.guard("the controller of singletons"):
             return self.task_leases.step(snapshot, now, steady)
         return ()
@@ -388,7 +392,7 @@ class ControlCore:
     def _with_related(self, snapshot: Snapshot, services: set[str]) -> set[str]:
         """These service ids, plus those of all services in the same pod or quorum."""
         services = self._with_pods(snapshot, services)
-        peers = {peer for id_ in services for peer in _in_quorum_with(snapshot, snapshot.services.get(id_))}
+        peers = {peer for id_ in services for peer in _quorum_service_ids(snapshot, snapshot.services.get(id_))}
         return services if peers <= services else self._with_pods(snapshot, services | peers)
 
     def _with_pods(self, snapshot: Snapshot, services: set[str]) -> set[str]:
@@ -434,20 +438,20 @@ class ControlCore:
                 parts[guard], self._mesh_at = decision.changes, decision.wake_at
         return parts
 
-    def _control(self, snapshot: Snapshot, services: set[str], nodes: set[str], now: float) -> _Parts:
+    def _run_controllers(self, snapshot: Snapshot, services: set[str], nodes: set[str], now: float) -> _Parts:
         self.budget.observe(snapshot, now)
         parts: _Parts = {}
         for node_id in sorted(nodes):
             with (guard := self.faults.guard(STEP, kinds.NODE, node_id)):
                 decision = orphan_tasks(snapshot, node_id, now)
                 parts[guard] = decision.changes
-                _remember(self._node_wakes, node_id, decision.wake_at)
+                _set_wake_time(self._node_wakes, node_id, decision.wake_at)
         room, of_members = MAX_ADDED, snapshot  # a member must see what this round has decided for the others
         for service_id in sorted(services, key=lambda id_: (self._is_large(snapshot, id_), id_)):
             if not room:
                 self._services.add(service_id)  # it may lack replicas, and no event would trigger another round
             with (guard := self.faults.guard(STEP, kinds.SERVICE, service_id)):
-                has_peers = len(_in_quorum_with(snapshot, snapshot.services.get(service_id))) > 1
+                has_peers = len(_quorum_service_ids(snapshot, snapshot.services.get(service_id))) > 1
                 parts[guard] = self._control_service(of_members if has_peers else snapshot, service_id, now, room)
                 if has_peers and parts[guard]:
                     of_members = of_members.with_changes(parts[guard])
@@ -463,7 +467,7 @@ class ControlCore:
             decision = reconcile_service(
                 snapshot, service_id, now, agenda, new_id=self.new_id, budget=self.budget, room=room
             )
-        _remember(self._service_wakes, service_id, decision.wake_at)
+        _set_wake_time(self._service_wakes, service_id, decision.wake_at)
         if service is not None and (service.removing or self._skips_idle_slots(service)):
             self._agendas[service_id] = agenda
         self._dependent.pop(service_id, None)
@@ -488,7 +492,7 @@ class ControlCore:
         return mode_of(service).skips_idle_slots and is_alone
 
 
-def _in_quorum_with(snapshot: Snapshot, service: object) -> list[str]:
+def _quorum_service_ids(snapshot: Snapshot, service: object) -> list[str]:
     """The ids of all services in this service's quorum, its own included. Empty if it belongs to no quorum."""
     quorum = quorum_of(service.spec) if isinstance(service, Service) else None
     return [each.id for each in snapshot.services.in_quorum(quorum)] if quorum else []
@@ -513,7 +517,7 @@ def _has_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:
     )
 
 
-def _applied(snapshot: Snapshot, parts: _Parts) -> tuple[Snapshot, list[Change]]:
+def _apply_parts(snapshot: Snapshot, parts: _Parts) -> tuple[Snapshot, list[Change]]:
     """Applies the changes to the snapshot, and returns the new snapshot and the applied changes.
 
     A part that the store would refuse is recorded as a fault, and left out."""
@@ -536,20 +540,20 @@ def _commit_order(change: Change) -> int:
     return 1 + isinstance(change.object, Task) if isinstance(change, Create | Update) else 0
 
 
-def _due(wakes: dict[str, float], now: float) -> set[str]:
+def _due_ids(wakes: dict[str, float], now: float) -> set[str]:
     return {key for key, at in wakes.items() if at <= now}
 
 
-def _remember(wakes: dict[str, float], key: str, at: float | None) -> None:
+def _set_wake_time(wakes: dict[str, float], key: str, at: float | None) -> None:
     if at is None:
         wakes.pop(key, None)
     else:
         wakes[key] = at
 
 
-def _matters(change: ObjectChange) -> bool:
+def _node_change_matters(change: ObjectChange) -> bool:
     """Whether a change of a node can affect decisions: its state, availability, role, labels, platform or drivers differ."""
-    return _traits(change.old) != _traits(change.new)
+    return _scheduling_attributes(change.old) != _scheduling_attributes(change.new)
 
 
 def _concerns_mesh(change: ObjectChange) -> bool:
@@ -571,17 +575,17 @@ def _volume_reports(obj: object) -> set[tuple[str, bytes, bool]]:
     return {(each.name, each.SerializeToString(), each.name in given) for kind in reports for each in kind}
 
 
-def _users(snapshot: Snapshot, volume: str) -> Iterable[str]:
+def _ids_of_mounting_services(snapshot: Snapshot, volume: str) -> Iterable[str]:
     """The ids of the services that may mount the volume of this name."""
     return [service.id for service in possible_users(snapshot, volume)]
 
 
-def _settings(obj: object) -> ClusterSpec | TeamSpec | None:
+def _shared_settings(obj: object) -> ClusterSpec | TeamSpec | None:
     """Settings that concern many services, for example the task history limit or the constraints of a team."""
     return obj.spec if isinstance(obj, Cluster | Team) else None
 
 
-def _traits(obj: object) -> Sequence[object] | None:
+def _scheduling_attributes(obj: object) -> Sequence[object] | None:
     if not isinstance(obj, Node):
         return None
     description = obj.description

@@ -56,10 +56,10 @@ def unmet_dependency(snapshot: Snapshot, service: Service, now: float) -> Servic
             met = _has_process  # the partner's checks may need its sidecar
         if other is None:
             continue
-        if follows_workloads(service) and not is_job(other.spec):
+        if is_post_hook(service) and not is_job(other.spec):
             if not _lets_hook_run(snapshot, other, now):
                 return dependency
-        elif not _is_met(snapshot, other, met, now):
+        elif not _meets_condition(snapshot, other, met, now):
             return dependency
     return None
 
@@ -70,7 +70,7 @@ def awaited_service(snapshot: Snapshot, service: Service, now: float) -> Service
     return snapshot.services.by_name(dependency.service) if dependency else None
 
 
-def follows_workloads(service: Service) -> bool:
+def is_post_hook(service: Service) -> bool:
     """Whether the service is a Helm `post-` hook, which runs after the chart's other services.
 
     Its wait can end by a timeout, without any event."""
@@ -86,7 +86,7 @@ def _lets_hook_run(snapshot: Snapshot, workload: Service, now: float) -> bool:
     starts = map(running_since, snapshot.tasks.of_service(workload.id))
     progress = max([seconds_of(workload.meta.updated_at), *starts])
     timeout = HOOK_TIMEOUT + seconds_of(workload.spec.task.container.readiness.delay)
-    return now >= progress + timeout or _is_met(snapshot, workload, is_healthy, now)
+    return now >= progress + timeout or _meets_condition(snapshot, workload, is_healthy, now)
 
 
 def describe(dependency: ServiceDependency) -> str:
@@ -98,7 +98,7 @@ def _has_process(task: Task) -> bool:
     return TASK_STATE_STARTING <= task.status.state <= TASK_STATE_COMPLETE
 
 
-def _is_met(snapshot: Snapshot, other: Service, met: Callable[[Task], bool], now: float) -> bool:
+def _meets_condition(snapshot: Snapshot, other: Service, met: Callable[[Task], bool], now: float) -> bool:
     revision = snapshot.revisions.get(other.revision_id)
     if revision is None or other.waiting or other.stopped:
         return False

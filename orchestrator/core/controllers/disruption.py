@@ -31,13 +31,22 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.controllers.majority import MemberHealth, health_of_members, is_short, needed_members
+from orchestrator.core.controllers.majority import (
+    MemberHealth,
+    blocking_members,
+    health_of_members,
+    would_lack_majority,
+)
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.queries.quorums import forms_quorum, member_id, peers_of
 from orchestrator.core.queries.update_status import IN_PROGRESS
-from orchestrator.core.services.update_defaults import config_of, follows_rollback_settings, to_set_parallelism
+from orchestrator.core.services.update_defaults import (
+    active_update_config,
+    follows_rollback_settings,
+    parallelism_advice,
+)
 from orchestrator.core.services.verdicts import failed_task
 from orchestrator.core.store import Snapshot, earliest
 from orchestrator.core.store.states import (
@@ -86,7 +95,7 @@ def _is_drained(snapshot: Snapshot, task: Task) -> bool:
     return node is not None and node.spec.availability == AVAILABILITY_DRAIN
 
 
-class Gap(NamedTuple):
+class UnavailableSlot(NamedTuple):
     """A slot that does not serve, or is about to stop."""
 
     task: Task  # its newest
@@ -119,25 +128,25 @@ class Disruptions:
         """Returns whether the task may stop now. If so, later calls treat its slot as out of service."""
         if self.holding(task):
             return False
-        if self._has_peers and serves(self.state, task):
+        if self._stops_slots_in_turn and serves(self.state, task):
             self.state.stopping.add(slot_key(task))
             self._member_health = None
-        if self._protects(task):
-            self._gaps.append(Gap(task, task.node_id))
+        if self._is_protected(task):
+            self._unavailable_slots.append(UnavailableSlot(task, task.node_id))
         return True
 
     def holding(self, task: Task) -> list[BlockingSlot]:
         """The slots that keep `task` from stopping. Empty if it may stop."""
         if self._is_member:
-            return self._holding_members(task)
+            return self._blocking_members(task)
         found = [
-            BlockingSlot(name_of_task(each), _stays_down(self.state, each)) for each in self._holding_replicas(task)
+            BlockingSlot(name_of_task(each), _stays_down(self.state, each)) for each in self._blocking_replicas(task)
         ]
-        return found or self._holding_peers(task)
+        return found or self._blocking_peers(task)
 
     def next_at(self) -> float | None:
         """The wall-clock time at which a recently changed slot stops blocking the others, even without an event."""
-        member_health = self.member_health() if self._has_peers else ()
+        member_health = self.member_health() if self._stops_slots_in_turn else ()
         return earliest(each.settles_at for each in member_health if each.settles_at > self.state.now)
 
     def member_health(self) -> list[MemberHealth]:
@@ -150,7 +159,7 @@ class Disruptions:
         return forms_quorum(self.state.snapshot, self.state.service)
 
     @cached_property
-    def _has_peers(self) -> bool:
+    def _stops_slots_in_turn(self) -> bool:
         """Whether the slots must stop one after another.
 
         That applies to the members of a quorum. While any node is drained, it also applies to slots with volumes of
@@ -158,11 +167,11 @@ class Disruptions:
         snapshot, service = self.state.snapshot, self.state.service
         if self._is_member or not peers_of(snapshot, service):
             return self._is_member
-        return not config_of(service).all_at_once and any(
+        return not active_update_config(service).all_at_once and any(
             node.spec.availability == AVAILABILITY_DRAIN for node in snapshot.nodes
         )
 
-    def _holding_members(self, task: Task) -> list[BlockingSlot]:
+    def _blocking_members(self, task: Task) -> list[BlockingSlot]:
         state, member_health = self.state, self.member_health()
         if not serves(state, task) or task.canary:
             return []
@@ -174,71 +183,77 @@ class Disruptions:
         stopping = {member_id(task)}
         if self.reboots_node:
             stopping.update(each.member.id for each in member_health if each.member.node_id == task.node_id)
-        is_lasting = is_short(member_health, stopping)
+        is_lasting = would_lack_majority(member_health, stopping)
         return [
             BlockingSlot(each.member.name, is_lasting and not each.is_changing, each.is_healthy)
-            for each in needed_members(member_health, stopping)
+            for each in blocking_members(member_health, stopping)
         ]
 
-    def _holding_peers(self, task: Task) -> list[BlockingSlot]:
+    def _blocking_peers(self, task: Task) -> list[BlockingSlot]:
         state = self.state
-        if not (self._has_peers and self._protects(task)) or state.is_shutting_down(task):
+        if not (self._stops_slots_in_turn and self._is_protected(task)) or state.is_shutting_down(task):
             return []
         others = [each for each in self.member_health() if each.is_changing and each.member.id != member_id(task)]
-        if len(others) < (config_of(state.service).parallelism or 1) or not _is_drained(state.snapshot, task):
+        if len(others) < (active_update_config(state.service).parallelism or 1) or not _is_drained(
+            state.snapshot, task
+        ):
             return []
         return [BlockingSlot(each.member.name, False, each.is_healthy) for each in others]
 
-    def _holding_replicas(self, task: Task) -> list[Task]:
+    def _blocking_replicas(self, task: Task) -> list[Task]:
         """The newest task of each slot that is out of service, if these slots use up the update's parallelism.
 
         Empty if `task` may stop."""
-        if not self._protects(task):
+        if not self._is_protected(task):
             return []
-        gaps, shuts_down = self._gaps, self.state.is_shutting_down(task)
+        gaps, shuts_down = self._unavailable_slots, self.state.is_shutting_down(task)
         if shuts_down or self.empties_node or _is_drained(self.state.snapshot, task):
             gaps = [gap for gap in gaps if gap.node_id != task.node_id]
         found = [gap.task for gap in gaps if gap.is_starting or not shuts_down]
-        if len(found) < (config_of(self.state.service).parallelism or 1):
+        if len(found) < (active_update_config(self.state.service).parallelism or 1):
             return []
         is_rolled_back = self.state.is_rolling_back and self.state.is_dirty(task)
         return [] if is_rolled_back and self._has_spare(task) else found
 
     def _has_spare(self, task: Task) -> bool:
         """Whether a task of another slot keeps serving if `task` stops."""
-        stopping = {slot_key(each) for each in (task, *(gap.task for gap in self._gaps))}
+        stopping = {slot_key(each) for each in (task, *(gap.task for gap in self._unavailable_slots))}
         others = (each for each in self.state.snapshot.tasks.of_service(task.service_id) if is_wanted(each))
         return any(
             slot_key(each) not in stopping and not each.canary and _keeps_serving(self.state, each) for each in others
         )
 
-    def _protects(self, task: Task) -> bool:
+    def _is_protected(self, task: Task) -> bool:
         state, service = self.state, self.state.service
-        if is_job(service.spec) or config_of(service).all_at_once:
+        if is_job(service.spec) or active_update_config(service).all_at_once:
             return False
         is_moving = state.node_condition(task) is NodeCondition.DATA_MOVING
         return serves(state, task) and not (task.canary or task.verdict.failure or is_moving)
 
     @cached_property
-    def _gaps(self) -> list[Gap]:
+    def _unavailable_slots(self) -> list[UnavailableSlot]:
         slots = self.state.slots(self.keys)
         # An idle slot has one task, on a node that is up. So the store's count shows whether all of them serve.
         healthy = sum(is_healthy(task) for slot in slots for task in slot.current)
         if self.state.snapshot.tasks.running(self.state.service.id)[1] < healthy + len(self.idle):
             slots += self.state.slots(self.idle)
-        return [Gap(slot.newest, _last_node(slot), self._is_starting(slot)) for slot in slots if self._is_missed(slot)]
+        return [
+            UnavailableSlot(slot.newest, _last_node(slot), self._is_starting(slot))
+            for slot in slots
+            if self._is_unavailable(slot)
+        ]
 
     def _is_starting(self, slot: Slot) -> bool:
         return not _stays_down(self.state, slot.newest) and not any(serves(self.state, task) for task in slot.current)
 
-    def _is_missed(self, slot: Slot) -> bool:
+    def _is_unavailable(self, slot: Slot) -> bool:
         state, service = self.state, self.state.service
         keeps_serving = any(_keeps_serving(state, task) for task in slot.current)
         if not slot.current or slot.is_canary or keeps_serving:
             return False
         if service.update_status.state in IN_PROGRESS and failed_task(service, slot.tasks, state.now) is not None:
             return False  # the update's settings tolerate this failure, or it would have ended
-        if slot.newest.opens_slot and is_unplaceable(slot.newest) and _is_of_update(state, slot.newest):
+        if slot.newest.opens_slot and is_unplaceable(slot.newest) and _belongs_to_update(state, slot.newest):
             return False  # the update has added this replica, which may need the room of an old task
         is_kept_off = is_unplaceable(slot.newest) and not _last_node(slot)
         if not slot.newest.slot and (is_kept_off or state.node_condition(slot.newest) is not NodeCondition.OK):
@@ -249,7 +264,7 @@ class Disruptions:
         return slot.newest.status.state != TASK_STATE_COMPLETE
 
 
-def _is_of_update(state: ServiceState, task: Task) -> bool:
+def _belongs_to_update(state: ServiceState, task: Task) -> bool:
     return state.service.update_status.state == UPDATE_STATE_UPDATING and not state.is_dirty(task)
 
 
@@ -257,7 +272,7 @@ def _last_node(slot: Slot) -> str:
     return next((task.node_id for task in reversed(slot.tasks) if has_run(task)), "")
 
 
-def holding_on(
+def slots_blocking_stop(
     snapshot: Snapshot, task: Task, now: float, *, in_reboot: bool = False, alone: bool = False
 ) -> list[BlockingSlot]:
     """The slots that keep a serving task from stopping so that it can leave its node. Empty if it may stop.
@@ -276,7 +291,7 @@ class Hold(NamedTuple):
     advice: str
 
 
-def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | None:
+def find_lasting_block(snapshot: Snapshot, service: Service, now: float) -> Hold | None:
     """Why an update, rollback, drain or move of the service is blocked until a user acts, and what the user can do.
 
     None if nothing is blocked, or if the wait is only for starting tasks. `now` is the wall-clock time."""
@@ -287,20 +302,22 @@ def lasting_hold(snapshot: Snapshot, service: Service, now: float) -> Hold | Non
     disruptions = Disruptions(state)
     keys = [key for key, tasks in snapshot.tasks.slots(service.id) if len(tasks) > 1 or _is_drained(snapshot, tasks[0])]
     for slot in state.slots(None if has_quorum else keys):
-        if not slot.current or not (what := _due_change(state, slot, has_quorum=has_quorum)):
+        if not slot.current or not (what := _pending_operation(state, slot, has_quorum=has_quorum)):
             continue
         old = (slot.older or slot.current)[-1]
         holding = disruptions.holding(old)
         if stuck := next((each.name for each in holding if each.is_lasting), ""):
             reason = f"{what} does not stop {name_of_task(old)} while {stuck} does not serve"
             if has_quorum:
-                return Hold(f"{reason}, because its quorum would have no healthy majority", to_repair(state, stuck))
-            command = to_set_parallelism(snapshot, service, len(holding) + 1)
+                return Hold(
+                    f"{reason}, because its quorum would have no healthy majority", quorum_repair_advice(state, stuck)
+                )
+            command = parallelism_advice(snapshot, service, len(holding) + 1)
             return Hold(reason, f"repair {stuck} first. To accept that fewer replicas serve, perhaps none: {command}")
     return None
 
 
-def _due_change(state: ServiceState, slot: Slot, *, has_quorum: bool) -> str:
+def _pending_operation(state: ServiceState, slot: Slot, *, has_quorum: bool) -> str:
     """Names the operation that is waiting to stop the slot's task, for example `the update`. Empty if there is none."""
     old, new = (slot.older or slot.current)[-1], slot.newest  # global tasks and moving volumes have no successor
     if _is_drained(state.snapshot, old):
@@ -313,14 +330,14 @@ def _due_change(state: ServiceState, slot: Slot, *, has_quorum: bool) -> str:
     return "the move" if has_quorum and any(volume.home.next_node_id for volume in volumes) else ""
 
 
-def to_repair(state: ServiceState, missing: str) -> str:
+def quorum_repair_advice(state: ServiceState, missing: str) -> str:
     """The advice for a user if the quorum cannot do without its broken member `missing`.
 
     The advised command turns the quorum label off. It also raises the parallelism if that would block the work next."""
     service = state.service
     own = [each for each in health_of_members(state) if each.member.service.id == service.id]
     count = 1 + sum(not each.is_healthy for each in own)
-    parallelism = count if count > (config_of(service).parallelism or 1) else None
+    parallelism = count if count > (active_update_config(service).parallelism or 1) else None
     in_rollback = follows_rollback_settings(service)
     command = swarmctl(
         "service update --detach --no-resolve-image? --label-add {} --update-parallelism {} --rollback-parallelism {} {}",

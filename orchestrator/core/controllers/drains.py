@@ -43,23 +43,28 @@ def drained_tasks(snapshot: Snapshot, node: Node, now: float) -> list[DrainedTas
 
     Leaves out sidecars, and tasks whose volumes are moving. `now` is the wall-clock time."""
     services = filter(None, map(snapshot.services.get, {task.service_id for task in snapshot.tasks.on_node(node.id)}))
-    found = (each for service in services for each in _of_service(snapshot, service, node, now))
+    found = (each for service in services for each in _drained_tasks_of_service(snapshot, service, node, now))
     return sorted(found, key=lambda each: (each.task.service_name, each.task.slot))
 
 
-def without_successor(
+def tasks_without_successor(
     snapshot: Snapshot, service: Service, now: float, node_ids: Collection[str] = ()
 ) -> list[DrainedTask]:
     """The service's tasks that stay on drained nodes, because their successors cannot start."""
     nodes = sorted((each for each in snapshot.nodes.drained() if not node_ids or each.id in node_ids), key=node_name)
-    return [each for node in nodes for each in _of_service(snapshot, service, node, now) if each.lacks_successor]
+    return [
+        each
+        for node in nodes
+        for each in _drained_tasks_of_service(snapshot, service, node, now)
+        if each.lacks_successor
+    ]
 
 
-def drain_hold(snapshot: Snapshot, service: Service, now: float, node_ids: Collection[str] = ()) -> Hold | None:
+def find_drain_block(snapshot: Snapshot, service: Service, now: float, node_ids: Collection[str] = ()) -> Hold | None:
     """Why a drain leaves a task of the service without a successor, and how to stop it anyway.
 
     With `node_ids`, only the drains of these nodes count."""
-    if not (found := without_successor(snapshot, service, now, node_ids)):
+    if not (found := tasks_without_successor(snapshot, service, now, node_ids)):
         return None
     task, why, _, missed = found[0]
     stop = f"stop the service: {swarmctl('service stop {}', service.spec.name)}"
@@ -78,7 +83,7 @@ def is_being_replaced(snapshot: Snapshot, task: Task) -> bool:
     return newest.id != task.id and is_live(newest) and not is_stuck(newest)
 
 
-def _of_service(snapshot: Snapshot, service: Service, node: Node, now: float) -> Iterator[DrainedTask]:
+def _drained_tasks_of_service(snapshot: Snapshot, service: Service, node: Node, now: float) -> Iterator[DrainedTask]:
     is_drained = node.spec.availability == AVAILABILITY_DRAIN and node.status.state == NODE_STATE_READY
     revision = snapshot.revisions.get(service.revision_id)
     if not is_drained or revision is None or service.removing or main_of(snapshot, service.id) is not None:

@@ -8,16 +8,16 @@ from swarm.v1.traffic_pb2 import Responses
 
 MIN_ERRORS = 5
 MIN_INCREASE = 0.05  # of the rate of errors
-ENOUGH = 20  # requests that show that a task works
+ENOUGH_REQUESTS = 20  # requests that show that a task works
 SIGNIFICANCE = 1e-5  # small, because a canary is looked at again and again
 
 
-class Rate(NamedTuple):
+class ErrorRate(NamedTuple):
     errors: int
     requests: int
 
     @classmethod
-    def of(cls, *parts: Responses | None) -> Rate:
+    def of(cls, *parts: Responses | None) -> ErrorRate:
         found = [part for part in parts if part is not None]
         return cls(sum(map(errors, found)), sum(map(count, found)))
 
@@ -25,24 +25,24 @@ class Rate(NamedTuple):
     def share(self) -> float:
         return self.errors / max(1, self.requests)
 
-    def without(self, part: Rate) -> Rate:
-        return Rate(max(0, self.errors - part.errors), max(0, self.requests - part.requests))
+    def without(self, part: ErrorRate) -> ErrorRate:
+        return ErrorRate(max(0, self.errors - part.errors), max(0, self.requests - part.requests))
 
-    def exceeds(self, old: Rate) -> bool:
+    def exceeds(self, old: ErrorRate) -> bool:
         """Whether this error rate is at least 5 percentage points above `old`.
 
         It must also have at least twice the share of errors, or at most half the share of successes."""
         return self.share >= max(old.share + MIN_INCREASE, min(2 * old.share, (1 + old.share) / 2))
 
-    def is_clearly_above(self, old: Rate) -> bool:
+    def is_clearly_above(self, old: ErrorRate) -> bool:
         """Whether it exceeds the old rate, with so many errors that chance cannot explain them."""
-        return self.errors >= MIN_ERRORS and self.exceeds(old) and chance(self, old) < SIGNIFICANCE
+        return self.errors >= MIN_ERRORS and self.exceeds(old) and p_value(self, old) < SIGNIFICANCE
 
     def __str__(self) -> str:
         return f"{self.errors} of {self.requests} ({round(100 * self.share, 1):g} %)"
 
 
-def chance(new: Rate, old: Rate) -> float:
+def p_value(new: ErrorRate, old: ErrorRate) -> float:
     """The probability that the new tasks get at least this many of all errors by chance: Fisher's exact test, one-sided."""
 
     def ways(total: int, chosen: int) -> float:

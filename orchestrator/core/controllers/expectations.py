@@ -19,8 +19,8 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.services.update_defaults import (
     clients_of,
-    has_loose_sidecar,
     has_safe_updates,
+    has_sidecar_outside_pod,
     is_safe_swarm,
     serving_task,
 )
@@ -50,15 +50,19 @@ class Expectations:
 
     def applied_to(self, new: Task) -> Task:
         """Writes the checks that the task must pass into `new.expected`, and returns the task."""
-        if self._is_awaited and (expected := self._of(new)).ByteSize() and not self._lacks_sidecar(new):
+        if self._needs_expectation and (expected := self._of(new)).ByteSize() and not self._lacks_sidecar(new):
             new.expected.CopyFrom(expected)
         if self._awaits_routes:
             new.expected.awaits_routes = True
-        elif not new.expected.ports and (suspect := self._suspect_before(new)) and not self._lacks_sidecar(new):
+        elif (
+            not new.expected.ports
+            and (suspect := self._predecessor_on_silent_node(new))
+            and not self._lacks_sidecar(new)
+        ):
             new.expected.ports.extend(suspect.status.open_ports)
         return new
 
-    def _suspect_before(self, new: Task) -> Task | None:
+    def _predecessor_on_silent_node(self, new: Task) -> Task | None:
         """The slot's serving task on a node that has stopped sending heartbeats, if any.
 
         That task may still work, so the new task must open the same ports before it replaces it."""
@@ -74,16 +78,16 @@ class Expectations:
         is_update = bool(slot) and same is None and slot[-1].revision_id != new.revision_id
         # A slow task is given up only for one that works, or once to fail its update.
         expected = Expectation(has_deadline=new.canary or is_update or any(map(self._serves, slot)))
-        model = same or next(iter(ran), None) or self._sibling
+        model = same or next(iter(ran), None) or self._serving_task
         if self._inherits_ports and model is not None:
             expected.ports.extend(model.status.open_ports)
             if is_update and DATABASE_PORTS.isdisjoint(expected.ports):
                 expected.front_id = self._front_id
         if model is None and not is_update:
             expected.ports.extend(self._ports_of_original)
-        expected.is_first = self._is_public and same is None and self._sibling is None
+        expected.is_first = self._is_public and same is None and self._serving_task is None
         if self._checks_routes:
-            others = (*reversed(slot), self._sibling) if new.canary or is_update else reversed(slot)
+            others = (*reversed(slot), self._serving_task) if new.canary or is_update else reversed(slot)
             old = next(
                 (task for task in others if task and task.revision_id != new.revision_id and self._serves(task)), None
             )
@@ -93,7 +97,7 @@ class Expectations:
 
     def _route_checks(self, new: Task, old: Task) -> Iterator[RouteCheck]:
         for route in self.service.spec.routes:
-            port, old_port = (task_port(self._routed, route, task.revision_id) for task in (new, old))
+            port, old_port = (task_port(self._routed_service, route, task.revision_id) for task in (new, old))
             if port and old_port and not route.redirect:
                 check = route_check(route, port)
                 check.old_revision_id, check.old_port = old.revision_id, old_port
@@ -104,7 +108,7 @@ class Expectations:
         return is_serving(task) and node is not None and node.status.state != NODE_STATE_DOWN
 
     @cached_property
-    def _is_awaited(self) -> bool:
+    def _needs_expectation(self) -> bool:
         has_reason = self._inherits_ports or self._awaits_routes or self._has_check or self._ports_of_original
         return not is_job(self.service.spec) and bool(has_reason)
 
@@ -146,7 +150,7 @@ class Expectations:
         return bool(spec.routes) and not spec.no_route_check and has_safe_updates(self.snapshot, spec)
 
     @cached_property
-    def _routed(self) -> RoutedService:
+    def _routed_service(self) -> RoutedService:
         return routed_service(self.service, self.snapshot.revisions.of_service(self.service.id))
 
     @cached_property
@@ -157,14 +161,14 @@ class Expectations:
 
     @cached_property
     def _has_loose_sidecar(self) -> bool:
-        return has_loose_sidecar(self.snapshot, self.service)
+        return has_sidecar_outside_pod(self.snapshot, self.service)
 
     def _lacks_sidecar(self, new: Task) -> bool:
         """Whether a sidecar may start later than the new task, so that some ports may open late."""
         return self._has_loose_sidecar or len(new.sidecars) < len(sidecars_of(self.snapshot, self.service.id))
 
     @cached_property
-    def _sibling(self) -> Task | None:
+    def _serving_task(self) -> Task | None:
         _, healthy = self.snapshot.tasks.running(self.service.id)
         return serving_task(self.snapshot, self.service) if healthy else None
 

@@ -29,17 +29,17 @@ def expected_tasks(snapshot: Snapshot, service: Service) -> int:
     mode = mode_of(with_stopped(service, False) if service.HasField("restore_stop") else service)
     desired = mode.desired(snapshot, service)
     if mode.follows_nodes and not desired and not is_job(service.spec):
-        return int(_is_missed(snapshot, service))
+        return int(_should_have_task(snapshot, service))
     pod = filter(None, (service, main_of(snapshot, service.id)))  # a sidecar ends with its main task
-    return max(0, desired - max(_finished(snapshot, each) for each in pod))
+    return max(0, desired - max(_count_finished_slots(snapshot, each) for each in pod))
 
 
-def _finished(snapshot: Snapshot, service: Service) -> int:
+def _count_finished_slots(snapshot: Snapshot, service: Service) -> int:
     completed = mode_of(service).completed(snapshot, service)
     return 0 if completed and is_server(service, snapshot.tasks.of_service(service.id)) else completed
 
 
-def _is_missed(snapshot: Snapshot, service: Service) -> bool:
+def _should_have_task(snapshot: Snapshot, service: Service) -> bool:
     """Whether a global service that fits no node should still have one task.
 
     It should if it is public or has listened on a port, or if its last task that ran did not complete. Any other

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 
-QUIET = 90  # seconds without a result that end an alert; the series of a replaced task are back sooner
+RESOLVE_AFTER = 90  # seconds without a result that end an alert; the series of a replaced task are back sooner
 LOOK_BACK = 600  # seconds of history that a look reads, besides the alert's duration
 
 type History = Mapping[float, bool]  # whether the expression held, by wall-clock time
@@ -26,10 +26,10 @@ def firing_since(history: History, duration: float, known_since: float | None = 
             began = at
         if holds and since is None and (held - 1) * SCRAPE_INTERVAL >= duration:
             since = began
-        elif quiet * SCRAPE_INTERVAL > QUIET:
+        elif quiet * SCRAPE_INTERVAL > RESOLVE_AFTER:
             since = None
     return since
 
 
-def holds_now(history: History) -> bool:
+def is_expression_true(history: History) -> bool:
     return bool(history) and history[max(history)]

@@ -23,11 +23,11 @@ from swarm.v1.traffic_pb2 import ServiceTraffic
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_STATE_UPDATING, Node, Service, Task
 
 from orchestrator.core.controllers.canaries import canary_state
-from orchestrator.core.controllers.error_rates import ENOUGH, MIN_ERRORS, Rate
+from orchestrator.core.controllers.error_rates import ENOUGH_REQUESTS, MIN_ERRORS, ErrorRate
 from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, gets_verdict
-from orchestrator.core.controllers.recovery import recovered_at, restarted_at
+from orchestrator.core.controllers.recovery import recovered_at, recovered_from_restarts_at
 from orchestrator.core.controllers.service_view import ServiceState
-from orchestrator.core.queries.stacks import services_beside, services_of
+from orchestrator.core.queries.stacks import services_in_same_stack, services_of
 from orchestrator.core.services.site_watch import watch_of
 from orchestrator.core.services.update_defaults import monitor_period
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
@@ -68,7 +68,9 @@ class Trial:
     new_pods: frozenset[str] = (
         frozenset()
     )  # if only sidecars changed: ids of the revision's tasks that have the new ones
-    is_disturbed: bool = False  # the errors may have another cause, as when one of its `neighbours` does not respond
+    is_disturbed: bool = (
+        False  # the errors may have another cause, as when one of its `nodes_of_other_services` does not respond
+    )
 
     @property
     def windows(self) -> Windows[float]:
@@ -95,7 +97,7 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
     The tasks of an update are checked during their monitor period, and those of a canary until the canary ends."""
     own = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
     state = canary_state(own) or own
-    serving = [task for task in snapshot.heard_tasks(service.id) if is_serving(task)]
+    serving = [task for task in snapshot.tasks_except_on_silent_nodes(service.id) if is_serving(task)]
     monitor = monitor_period(service.spec.update)
     ages = {task.id: now - seconds_of(task.status.recorded_at) for task in serving}
     new, has_old_pods = _new_tasks(snapshot, service, state)
@@ -117,20 +119,20 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
         rejected=_rejected_revisions(snapshot, service, serving),
         extendable=frozenset(task.id for task in tasks if ages[task.id] < monitor + EXTENSION and not state.is_canary),
         new_pods=new if has_old_pods else frozenset(),
-        is_disturbed=_has_other_cause(snapshot, service, tasks[0].expected.front_id, now),
+        is_disturbed=_may_errors_have_other_cause(snapshot, service, tasks[0].expected.front_id, now),
     )
 
 
-def _has_other_cause(snapshot: Snapshot, service: Service, front_id: str, now: float) -> bool:
+def _may_errors_have_other_cause(snapshot: Snapshot, service: Service, front_id: str, now: float) -> bool:
     """Whether a restart elsewhere in the stack may explain the errors. Old tasks with open connections may not notice
     it.
 
     `front_id` is the routed service, such as nginx, through which requests reach this one. Its errors may also come
     from an earlier outage, or from a moment when another backend's connections move."""
-    stack, began = services_beside(snapshot, service), seconds_of(service.update_status.started_at)
+    stack, began = services_in_same_stack(snapshot, service), seconds_of(service.update_status.started_at)
     others = [each for each in stack if each.id != service.id]
     if not front_id:
-        return not service.HasField("canary") and now < restarted_at(snapshot, others, began)
+        return not service.HasField("canary") and now < recovered_from_restarts_at(snapshot, others, began)
     watch = watch_of(service)
     has_baseline = watch is not None and any(each.service_id == front_id for each in watch.baselines)
     return not has_baseline or any(map(_is_updating, others)) or now < recovered_at(snapshot, stack, began)
@@ -156,7 +158,7 @@ def _rejected_revisions(snapshot: Snapshot, service: Service, serving: Sequence[
     return frozenset(failed - {service.previous_revision_id, *(task.revision_id for task in serving)})
 
 
-def neighbours(snapshot: Snapshot, trial: Trial, now: float) -> list[Node]:
+def nodes_of_other_services(snapshot: Snapshot, trial: Trial, now: float) -> list[Node]:
     """The nodes whose failure would look like a bad release: those with the stack's other services, such as its
     database.
 
@@ -178,7 +180,7 @@ def neighbours(snapshot: Snapshot, trial: Trial, now: float) -> list[Node]:
     return list(found.values())
 
 
-def failures(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
+def failure_reasons(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
     """Maps the id of each new task with too many 5xx responses to the reason in words.
 
     A task fails if its own rate is clearly too high. It also fails if that is true of the whole revision, and its own
@@ -187,17 +189,17 @@ def failures(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
         return {}
     if trial.front_id:
         return _failures_behind_front(trial, traffic)
-    usual = _usual(trial, traffic)
-    excuses = list(_excuses(trial, traffic))
+    usual = _baseline_rate(trial, traffic)
+    excuses = list(_other_baseline_rates(trial, traffic))
 
-    def is_worse(rate: Rate, recent: Rate) -> bool:
+    def is_worse(rate: ErrorRate, recent: ErrorRate) -> bool:
         is_unexplained = all(map(rate.exceeds, excuses)) and not _has_warmed_up(recent, usual)
         return trial.has_share and is_unexplained and rate.is_clearly_above(usual)
 
-    whole, recent = _of_new(trial, traffic.during), _of_new(trial, traffic.recent)
+    whole, recent = _rate_of_new_tasks(trial, traffic.during), _rate_of_new_tasks(trial, traffic.recent)
     found, all_worse = {}, is_worse(whole, recent)
     for task in trial.tasks:
-        own, recent = (Rate.of(window.tasks.get(task.id)) for window in (traffic.during, traffic.recent))
+        own, recent = (ErrorRate.of(window.tasks.get(task.id)) for window in (traffic.during, traffic.recent))
         if (all_worse and own.exceeds(usual)) or is_worse(own, recent):
             rate, when = whole if all_worse else own, "" if trial.old_serve else " before"
             found[task.id] = f"5xx responses: {rate} from the new revision, {usual} from the old one{when}"
@@ -208,10 +210,12 @@ def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> di
     """Why the new tasks fail, by id, judged by the responses of the service in front of them.
 
     The errors must last until now, because a stop-first update causes some before its new task serves."""
-    recent, during, lately = (_of_new(trial, window) for window in (traffic.recent, traffic.during, traffic.lately))
-    usual = _usual(trial, traffic)
+    recent, during, lately = (
+        _rate_of_new_tasks(trial, window) for window in (traffic.recent, traffic.during, traffic.lately)
+    )
+    usual = _baseline_rate(trial, traffic)
     is_new = not trial.old_serve or during.exceeds(lately.without(during))
-    lasts = recent.exceeds(usual) or (trial.old_serve and recent.requests < ENOUGH)
+    lasts = recent.exceeds(usual) or (trial.old_serve and recent.requests < ENOUGH_REQUESTS)
     if not (lasts and is_new and during.is_clearly_above(usual)):
         return {}
     return {
@@ -219,68 +223,72 @@ def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> di
     }
 
 
-def _suspects(trial: Trial, traffic: Windows[ServiceTraffic]) -> frozenset[str]:
+def _suspect_task_ids(trial: Trial, traffic: Windows[ServiceTraffic]) -> frozenset[str]:
     """The ids of the tasks whose verdict waits for more requests, because many of their requests fail so far.
 
     The errors of tasks that already have a verdict are ignored."""
 
-    def own(window: ServiceTraffic) -> Rate:
+    def own(window: ServiceTraffic) -> ErrorRate:
         if trial.front_id:
-            return _of_new(trial, window)
-        return Rate.of(*(window.tasks.get(task.id) for task in trial.tasks))
+            return _rate_of_new_tasks(trial, window)
+        return ErrorRate.of(*(window.tasks.get(task.id) for task in trial.tasks))
 
-    during, recent, usual = own(traffic.during), own(traffic.recent), _usual(trial, traffic)
+    during, recent, usual = own(traffic.during), own(traffic.recent), _baseline_rate(trial, traffic)
     looks_bad = during.share >= SUSPICIOUS and during.exceeds(usual) and not _has_warmed_up(recent, usual)
     return trial.extendable if looks_bad else frozenset()
 
 
-def _has_warmed_up(recent: Rate, usual: Rate) -> bool:
-    return recent.requests >= ENOUGH and not recent.exceeds(usual)
+def _has_warmed_up(recent: ErrorRate, usual: ErrorRate) -> bool:
+    return recent.requests >= ENOUGH_REQUESTS and not recent.exceeds(usual)
 
 
-def _usual(trial: Trial, traffic: Windows[ServiceTraffic]) -> Rate:
+def _baseline_rate(trial: Trial, traffic: Windows[ServiceTraffic]) -> ErrorRate:
     """The error rate that the new tasks are compared with: that of the old tasks, or the site's rate before the
     change."""
     if trial.front_id:
-        return Rate.of(*traffic.remembered.revisions.values()).without(_of_new(trial, traffic.during))
-    return _of_old(trial, traffic.during if trial.old_serve else traffic.remembered)
+        return ErrorRate.of(*traffic.remembered.revisions.values()).without(_rate_of_new_tasks(trial, traffic.during))
+    return _rate_of_old_tasks(trial, traffic.during if trial.old_serve else traffic.remembered)
 
 
-def _of_new(trial: Trial, window: ServiceTraffic) -> Rate:
+def _rate_of_new_tasks(trial: Trial, window: ServiceTraffic) -> ErrorRate:
     """The error rate of the new tasks in one window.
 
     If requests reach them through another service, such as nginx, this is the rate of all responses of that service."""
     if trial.new_pods and not trial.front_id:
-        return Rate.of(*map(window.tasks.get, trial.new_pods))
-    return Rate.of(*(part for id_, part in window.revisions.items() if trial.front_id or id_ == trial.revision_id))
+        return ErrorRate.of(*map(window.tasks.get, trial.new_pods))
+    return ErrorRate.of(*(part for id_, part in window.revisions.items() if trial.front_id or id_ == trial.revision_id))
 
 
-def _of_old(trial: Trial, window: ServiceTraffic) -> Rate:
+def _rate_of_old_tasks(trial: Trial, window: ServiceTraffic) -> ErrorRate:
     if trial.new_pods:
-        return Rate.of(window.revisions.get(trial.revision_id)).without(_of_new(trial, window))
-    return Rate.of(*(part for id_, part in window.revisions.items() if id_ not in (trial.revision_id, *trial.rejected)))
+        return ErrorRate.of(window.revisions.get(trial.revision_id)).without(_rate_of_new_tasks(trial, window))
+    return ErrorRate.of(
+        *(part for id_, part in window.revisions.items() if id_ not in (trial.revision_id, *trial.rejected))
+    )
 
 
-def _excuses(trial: Trial, traffic: Windows[ServiceTraffic]) -> Iterator[Rate]:
+def _other_baseline_rates(trial: Trial, traffic: Windows[ServiceTraffic]) -> Iterator[ErrorRate]:
     """Yields further error rates that the new tasks must exceed to fail.
 
     Each would show an outage that the old revision's average hides."""
-    yield _of_old(trial, traffic.recent)  # an outage that has just begun
-    yield _of_old(trial, traffic.lately)
+    yield _rate_of_old_tasks(trial, traffic.recent)  # an outage that has just begun
+    yield _rate_of_old_tasks(trial, traffic.lately)
     judged = {task.id for task in trial.tasks}
-    for id_, during in ((id_, Rate.of(traffic.during.tasks.get(id_))) for id_ in traffic.lately.tasks):
-        before = Rate.of(traffic.lately.tasks[id_]).without(during)
+    for id_, during in ((id_, ErrorRate.of(traffic.during.tasks.get(id_))) for id_ in traffic.lately.tasks):
+        before = ErrorRate.of(traffic.lately.tasks[id_]).without(during)
         if trial.is_sticky and id_ not in judged and before.errors >= MIN_ERRORS:
             yield before  # a client may have moved from this task, and taken its errors along
-        before = Rate.of(traffic.remembered.tasks.get(id_)).without(during)
-        if not trial.old_serve and id_ not in judged and before.requests - before.errors >= ENOUGH:
-            yield Rate.of(traffic.recent.tasks.get(id_))  # an outage also hits the new tasks that have worked so far
+        before = ErrorRate.of(traffic.remembered.tasks.get(id_)).without(during)
+        if not trial.old_serve and id_ not in judged and before.requests - before.errors >= ENOUGH_REQUESTS:
+            yield ErrorRate.of(
+                traffic.recent.tasks.get(id_)
+            )  # an outage also hits the new tasks that have worked so far
 
 
-def verdicts(snapshot: Snapshot, trial: Trial, traffic: Windows[ServiceTraffic]) -> list[Change]:
+def verdict_changes(snapshot: Snapshot, trial: Trial, traffic: Windows[ServiceTraffic]) -> list[Change]:
     """The changes that store each due task's verdict, passed or failed. `snapshot` may be newer than `trial`."""
-    failed, changes = failures(trial, traffic), list[Change]()
-    for task_id in sorted({*failed, *(trial.finished - _suspects(trial, traffic))}):
+    failed, changes = failure_reasons(trial, traffic), list[Change]()
+    for task_id in sorted({*failed, *(trial.finished - _suspect_task_ids(trial, traffic))}):
         if (task := snapshot.tasks.get(task_id)) is not None:
             judged = copy_of(task)
             judged.verdict.failure = failed.get(task_id, "")

@@ -27,7 +27,7 @@ from swarm.v1.types_pb2 import (
     TaskLease,
 )
 
-from orchestrator.core.queries.singletons import rivals
+from orchestrator.core.queries.singletons import rival_tasks
 from orchestrator.core.services.sole_writers import needs_lease
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, earliest
 from orchestrator.core.store.states import is_confirmed_stopped, is_live, is_wanted
@@ -79,9 +79,9 @@ class TaskLeases:
 
         `now` is the wall-clock time, `steady` the monotonic time."""
         due = sorted(node_id for node_id, at in self._due.items() if at <= now)
-        return [change for node_id in due for change in self._on_node(snapshot, node_id, now, steady)]
+        return [change for node_id in due for change in self._update_leases_on_node(snapshot, node_id, now, steady)]
 
-    def _on_node(self, snapshot: Snapshot, node_id: str, now: float, steady: float) -> Iterator[Change]:
+    def _update_leases_on_node(self, snapshot: Snapshot, node_id: str, now: float, steady: float) -> Iterator[Change]:
         watch, wakes = self._revoked.get(node_id) or Stopwatch(), []
         leased = (task for task in snapshot.tasks.on_node(node_id) if task.lease and not is_confirmed_stopped(task))
         self._with_writers.discard(node_id)
@@ -89,7 +89,7 @@ class TaskLeases:
             if task.is_sole_writer:
                 self._with_writers.add(node_id)
             waited = watch.elapsed(task.id, task.lease if task.lease == TASK_LEASE_REVOKED else None, steady)
-            lease, wake_at = _decide(snapshot, task, now, waited)
+            lease, wake_at = _next_lease_state(snapshot, task, now, waited)
             if lease != task.lease:
                 changed = copy_of(task)
                 changed.lease, wake_at = lease, now  # the commit may fail
@@ -102,7 +102,9 @@ class TaskLeases:
             self._due[node_id], self._revoked[node_id] = at, watch
 
 
-def _decide(snapshot: Snapshot, task: Task, now: float, waited: float) -> tuple[TaskLease.ValueType, float | None]:
+def _next_lease_state(
+    snapshot: Snapshot, task: Task, now: float, waited: float
+) -> tuple[TaskLease.ValueType, float | None]:
     """The next state of a task's lease, and when to decide again. `waited`: the seconds since it was revoked."""
     node = snapshot.nodes.get(task.node_id)
     is_lost = node is None or (
@@ -114,16 +116,16 @@ def _decide(snapshot: Snapshot, task: Task, now: float, waited: float) -> tuple[
         # Its node is back, and it has yet to start. But another task may have taken its turn.
         return (
             (TASK_LEASE_EXPIRED, now + RIVAL_CHECK_INTERVAL)
-            if any(rivals(snapshot, task))
+            if any(rival_tasks(snapshot, task))
             else (TASK_LEASE_RENEWED, None)
         )
     if not is_lost:
-        return TASK_LEASE_UNSPECIFIED if _is_needless(snapshot, task) else TASK_LEASE_RENEWED, None
+        return TASK_LEASE_UNSPECIFIED if _is_lease_needless(snapshot, task) else TASK_LEASE_RENEWED, None
     due = now + TAKEOVER_DELAY - waited
     return (TASK_LEASE_REVOKED, due) if due > now else (TASK_LEASE_EXPIRED, None)
 
 
-def _is_needless(snapshot: Snapshot, task: Task) -> bool:
+def _is_lease_needless(snapshot: Snapshot, task: Task) -> bool:
     """Whether a running task with a lease for shared storage no longer needs that lease.
 
     A task that does not run yet keeps its lease, because its node may be waiting for the lease to start it."""

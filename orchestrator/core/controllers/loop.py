@@ -91,13 +91,13 @@ class ControlLoop:
                     raise InternalError(f"the control loop cannot write its decisions: {error}") from error
             except (OutcomeUnknown, ResourceExhausted, Unavailable) as error:
                 core.again()
-                if not await self._writable_again(error):
+                if not await self._wait_until_writable(error):
                     return False
             else:
                 conflicts = 0
                 self.observer(len(decision.changes), self.clock.monotonic() - began)
 
-    async def _writable_again(self, error: SwarmError) -> bool:
+    async def _wait_until_writable(self, error: SwarmError) -> bool:
         """Waits after a failed commit. Returns False if this manager no longer leads.
 
         If the outcome is unknown, the entry may still be applied. After a barrier the snapshot shows whether it was."""

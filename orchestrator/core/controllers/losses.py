@@ -18,34 +18,34 @@ from orchestrator.core.store import Snapshot
 
 MASS_LOSS_SHARE = 1 / 3  # replacements are limited if this share of all nodes, and more than one node, is down
 PACED_RATE = 20.0  # replacements per second; one per second for each ready node if that is more
-MAX_DOUBT = 60.0  # seconds
-TOGETHER = 5.0  # seconds within which nodes must fall silent to be one event
-LAST_RETURNS = 10.0  # seconds that the other nodes get when most are back
-FLAPS = 3  # losses within FLAP_WINDOW from which a node is flapping
+MAX_REPLACEMENT_PAUSE = 60.0  # seconds
+SIMULTANEOUS_WITHIN = 5.0  # seconds within which nodes must fall silent to be one event
+STRAGGLER_GRACE_PERIOD = 10.0  # seconds that the other nodes get when most are back
+FLAP_THRESHOLD = 3  # losses within FLAP_WINDOW from which a node is flapping
 FLAP_WINDOW = 3600.0  # seconds
 
 
-def is_almost_everybody(silent: int, nodes: int) -> bool:
+def are_most_nodes_silent(silent: int, nodes: int) -> bool:
     """Whether so many nodes have stopped sending heartbeats that the leader may be the one that is cut off."""
     return silent >= 2 and silent > (nodes - 1) / 2
 
 
-def _silent(snapshot: Snapshot) -> list[Node]:
+def _silent_nodes(snapshot: Snapshot) -> list[Node]:
     return list(filter(is_silent, (snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_DOWN))))
 
 
-def doubt_ends(snapshot: Snapshot, now: float) -> float:
+def replacements_paused_until(snapshot: Snapshot, now: float) -> float:
     """The wall-clock time until which no task is replaced, because the leader may be the one that is cut off.
 
     That is assumed if most nodes stopped sending heartbeats together. Returns 0 otherwise. Nodes that have not reported
     since a restore of the swarm are ignored."""
     epoch = (snapshot.cluster or Cluster()).restored_epoch
-    since = (seconds_of(node.status.since) for node in _silent(snapshot) if node.status.epoch == epoch)
-    recent = sorted(at for at in since if abs(now - at) < MAX_DOUBT)
+    since = (seconds_of(node.status.since) for node in _silent_nodes(snapshot) if node.status.epoch == epoch)
+    recent = sorted(at for at in since if abs(now - at) < MAX_REPLACEMENT_PAUSE)
     nodes = len(recent) + len(snapshot.nodes.ids_in(NODE_STATE_READY))
     for index, at in enumerate(recent):
-        if is_almost_everybody(bisect_right(recent, at + TOGETHER) - index, nodes):
-            return min(at, now) + MAX_DOUBT
+        if are_most_nodes_silent(bisect_right(recent, at + SIMULTANEOUS_WITHIN) - index, nodes):
+            return min(at, now) + MAX_REPLACEMENT_PAUSE
     return 0.0
 
 
@@ -67,8 +67,8 @@ class ReplacementBudget:
         self.rate = max(PACED_RATE, float(ready))
         self.tokens = min(self.rate, self.tokens + max(0.0, now - self.filled_at) * self.rate)
         self.filled_at = now
-        self.held_until = doubt_ends(snapshot, now) or min(self.held_until, now + LAST_RETURNS)
-        for node in _silent(snapshot):
+        self.held_until = replacements_paused_until(snapshot, now) or min(self.held_until, now + STRAGGLER_GRACE_PERIOD)
+        for node in _silent_nodes(snapshot):
             self._losses.setdefault((node.id, node.status.boot_id), set()).add(seconds_of(node.status.since))
         recent = ((key, {at for at in times if abs(now - at) < FLAP_WINDOW}) for key, times in self._losses.items())
         self._losses = {key: times for key, times in recent if times}
@@ -76,7 +76,7 @@ class ReplacementBudget:
     def is_flapping(self, node: Node) -> bool:
         """Whether the node went down at least `FLAP_THRESHOLD` times within `FLAP_WINDOW`, although its agent was
         running all the time."""
-        return len(self._losses.get((node.id, node.status.boot_id), ())) >= FLAPS
+        return len(self._losses.get((node.id, node.status.boot_id), ())) >= FLAP_THRESHOLD
 
     def take(self) -> bool:
         """Returns whether one more task may be replaced now. Uses up a token if replacements are limited."""
@@ -92,5 +92,5 @@ class ReplacementBudget:
     def next_at(self) -> float:
         """The wall-clock time at which `take` may succeed again."""
         if self.filled_at < self.held_until:
-            return min(self.held_until, self.filled_at + LAST_RETURNS)  # most nodes may return meanwhile
+            return min(self.held_until, self.filled_at + STRAGGLER_GRACE_PERIOD)  # most nodes may return meanwhile
         return self.filled_at + max(0.05, (1 - self.tokens) / self.rate)

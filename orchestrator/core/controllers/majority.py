@@ -18,7 +18,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState
 from orchestrator.core.queries.quorums import MemberId, QuorumMember, keeps_majority, members_in, peers_of
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, is_rollback
-from orchestrator.core.services.update_defaults import config_of, monitor_period
+from orchestrator.core.services.update_defaults import active_update_config, monitor_period
 from orchestrator.core.services.verdicts import failed_task, update_failure
 from orchestrator.core.store.states import has_run, is_serving, is_stuck, is_wanted
 from orchestrator.core.volumes.homes import volumes_with_primary
@@ -36,7 +36,7 @@ class MemberHealth(NamedTuple):
     settles_at: float = 0.0  # wall-clock time; until then it is changing in any case
 
 
-def needed_members(member_health: Sequence[MemberHealth], stopping: Collection[MemberId]) -> list[MemberHealth]:
+def blocking_members(member_health: Sequence[MemberHealth], stopping: Collection[MemberId]) -> list[MemberHealth]:
     """The members of a quorum that keep those in `stopping` from stopping now. Empty if they may stop.
 
     If `stopping` has too many members even for a healthy quorum, the result is these members themselves."""
@@ -49,10 +49,10 @@ def needed_members(member_health: Sequence[MemberHealth], stopping: Collection[M
     return [each for each in others if each.is_changing]
 
 
-def is_short(member_health: Sequence[MemberHealth], stopping: Collection[MemberId]) -> bool:
+def would_lack_majority(member_health: Sequence[MemberHealth], stopping: Collection[MemberId]) -> bool:
     """Whether the members in `stopping` could not stop even if every member that is being replaced became healthy."""
     hoped = [MemberHealth(each.member, each.is_healthy or each.is_changing, False) for each in member_health]
-    return bool(needed_members(hoped, stopping))
+    return bool(blocking_members(hoped, stopping))
 
 
 def health_of_members(state: ServiceState) -> list[MemberHealth]:
@@ -74,18 +74,18 @@ def _member_health(state: ServiceState, member: QuorumMember, slots: int) -> Mem
     serving = [task for task in serving if not task.verdict.failure]
     is_healthy = not service.stopped and not all(state.must_stop(task) for task in serving)
     shrinks = mode_name(service.spec) == "replicated" and not service.waiting and slots > current_replicas(service)
-    is_replaced = not is_healthy and (bool(serving) or _is_on_its_way(state, member))
+    is_replaced = not is_healthy and (bool(serving) or _is_replacement_under_way(state, member))
     is_changing = is_replaced or shrinks or settles_at > state.now or _fails_update(state, member, slots)
     return MemberHealth(member, is_healthy, is_changing, settles_at)
 
 
-def _is_on_its_way(state: ServiceState, member: QuorumMember) -> bool:
+def _is_replacement_under_way(state: ServiceState, member: QuorumMember) -> bool:
     """Whether the member's old task is stopping, its volumes are moving, or its new task is starting without
     trouble."""
     wanted = [task for task in member.tasks if is_wanted(task)]
     if any(not is_wanted(task) and not state.is_released(task) for task in member.tasks):
         return True
-    if any(home.next_node_id and home.HasField("leaving_since") for home in _homes(state, member)):
+    if any(home.next_node_id and home.HasField("leaving_since") for home in _volume_homes(state, member)):
         return True
     return any(
         task.status.state < types.TASK_STATE_RUNNING
@@ -95,7 +95,7 @@ def _is_on_its_way(state: ServiceState, member: QuorumMember) -> bool:
     )
 
 
-def _homes(state: ServiceState, member: QuorumMember) -> list[types.VolumeHome]:
+def _volume_homes(state: ServiceState, member: QuorumMember) -> list[types.VolumeHome]:
     volumes = volumes_with_primary(state.snapshot, state.whole_spec, state.service.spec.name, member.slot)
     return [volume.home for volume in volumes]
 
@@ -104,9 +104,9 @@ def _settles_at(state: ServiceState, member: QuorumMember) -> float:
     """The wall-clock time at which the member has settled after its last change.
 
     A new version must also outlive its monitor period, so that a bad one stops at the first member."""
-    service, config, task = state.service, config_of(state.service), member.serving
+    service, config, task = state.service, active_update_config(state.service), member.serving
     stopped = (each for each in member.tasks if each.status.state == types.TASK_STATE_SHUTDOWN and has_run(each))
-    steps = [*(each.status.recorded_at for each in stopped), *(home.since for home in _homes(state, member))]
+    steps = [*(each.status.recorded_at for each in stopped), *(home.since for home in _volume_homes(state, member))]
     ends = [seconds_of(step) + SETTLE_TIME for step in steps]
     if task is not None:
         waits = [SETTLE_TIME]

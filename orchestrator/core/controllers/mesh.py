@@ -36,11 +36,11 @@ def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
         if not cluster.HasField("mesh"):
             changed.mesh.CopyFrom(_new_mesh(spec, snapshot.index, now))
         else:
-            _rotate(changed.mesh, spec, snapshot.nodes, now)
+            _advance_rotation(changed.mesh, spec, snapshot.nodes, now)
         changed.mesh.path_mtu = _path_mtu(spec, snapshot.nodes) or changed.mesh.path_mtu
-        changed.mesh.relay_id = _relay(changed.mesh.relay_id, snapshot.nodes)
+        changed.mesh.relay_id = _choose_relay(changed.mesh.relay_id, snapshot.nodes)
         changed.mesh.cut_off[:] = sorted(node.number for node in snapshot.nodes if cannot_encrypt(node))
-        if phase_of(changed.mesh.step) is MeshPhase.STEADY and (due_at := _due_at(changed.mesh, spec)) > now:
+        if phase_of(changed.mesh.step) is MeshPhase.STEADY and (due_at := _rotation_due_at(changed.mesh, spec)) > now:
             wake_at = due_at
     elif cluster.HasField("mesh"):
         changed = copy_of(cluster)
@@ -52,7 +52,7 @@ def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
 
 def awaited_nodes(mesh: Mesh, nodes: Iterable[Node]) -> list[Node]:
     """The live nodes that have not applied the current step. A rotation waits for them, however long that takes."""
-    return [node for node in nodes if _takes_part(node) and node.description.mesh.step != mesh.step]
+    return [node for node in nodes if _takes_part_in_rotation(node) and node.description.mesh.step != mesh.step]
 
 
 def mesh_traits(node: object) -> tuple[object, ...] | None:
@@ -61,7 +61,7 @@ def mesh_traits(node: object) -> tuple[object, ...] | None:
         return None
     status = node.description.mesh
     return (
-        _takes_part(node),
+        _takes_part_in_rotation(node),
         _can_relay(node),
         cannot_encrypt(node),
         status.step,
@@ -70,7 +70,7 @@ def mesh_traits(node: object) -> tuple[object, ...] | None:
     )
 
 
-def _takes_part(node: Node) -> bool:
+def _takes_part_in_rotation(node: Node) -> bool:
     """Whether the node takes part in the rotation of keys.
 
     A node with an error takes part as long as it has a key, because the rotation would end its connections."""
@@ -87,11 +87,11 @@ def _new_mesh(spec: EncryptionSpec, index: int, now: float) -> Mesh:
     return Mesh(step=(index + 1) * len(MeshPhase), rotated_at=at, stepped_at=at, rotations=spec.rotations)
 
 
-def _rotate(mesh: Mesh, spec: EncryptionSpec, nodes: Iterable[Node], now: float) -> None:
+def _advance_rotation(mesh: Mesh, spec: EncryptionSpec, nodes: Iterable[Node], now: float) -> None:
     """Advances the key rotation in `mesh` by one step, if that is due and all live nodes have applied the current
     step."""
     is_steady = phase_of(mesh.step) is MeshPhase.STEADY
-    is_due = not is_steady or spec.rotations != mesh.rotations or _due_at(mesh, spec) <= now
+    is_due = not is_steady or spec.rotations != mesh.rotations or _rotation_due_at(mesh, spec) <= now
     if not is_due or awaited_nodes(mesh, nodes):
         return
     mesh.step += 1
@@ -102,7 +102,7 @@ def _rotate(mesh: Mesh, spec: EncryptionSpec, nodes: Iterable[Node], now: float)
         mesh.rotated_at.CopyFrom(mesh.stepped_at)
 
 
-def _due_at(mesh: Mesh, spec: EncryptionSpec) -> float:
+def _rotation_due_at(mesh: Mesh, spec: EncryptionSpec) -> float:
     return seconds_of(mesh.rotated_at) + (seconds_of(spec.key_rotation) or KEY_ROTATION)
 
 
@@ -115,7 +115,7 @@ def _path_mtu(spec: EncryptionSpec, nodes: Iterable[Node]) -> int:
     return smallest and min(max(smallest, SMALLEST_PATH_MTU), MAX_MTU)
 
 
-def _relay(current: str, nodes: Iterable[Node]) -> str:
+def _choose_relay(current: str, nodes: Iterable[Node]) -> str:
     """The id of the node that relays for nodes behind NAT, or empty.
 
     A change interrupts relayed traffic, so the relay stays until it fails and another node can replace it."""

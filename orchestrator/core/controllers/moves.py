@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.controllers.expectations import Expectations
 from orchestrator.core.controllers.rebalancing import Move, plan_moves
 from orchestrator.core.services.roles import with_role
-from orchestrator.core.services.sole_writers import runs_once
+from orchestrator.core.services.sole_writers import never_overlaps_tasks
 from orchestrator.core.services.update_defaults import effective_update
 from orchestrator.core.services.upgrades import DataSettings
 from orchestrator.core.store import Create, Decision, Snapshot
@@ -46,7 +46,9 @@ def begin_moves(snapshot: Snapshot, moves: Iterable[Move], now: float, new_id: C
 
 def _successor(snapshot: Snapshot, move: Move, now: float, task_id: str) -> Task:
     service = snapshot.services[move.task.service_id]
-    stop_first = effective_update(snapshot, service).order == UPDATE_ORDER_STOP_FIRST or runs_once(snapshot, service)
+    stop_first = effective_update(snapshot, service).order == UPDATE_ORDER_STOP_FIRST or never_overlaps_tasks(
+        snapshot, service
+    )
     task = Task(
         id=task_id,
         service_id=service.id,

@@ -12,7 +12,7 @@ from orchestrator.core.store.states import is_ended
 KEPT_FOR = 30.0  # seconds in which the client can read why its task has exited, or has no node
 
 
-def abandoned_at(snapshot: Snapshot, service: Service) -> float | None:
+def one_off_removal_time(snapshot: Snapshot, service: Service) -> float | None:
     """The wall-clock time at which to remove the job. None while its command may run, and for other services."""
     if not service.spec.task.HasField("one_off"):
         return None

@@ -41,19 +41,19 @@ from orchestrator.core.volumes.shared_storage import shared_storage_of
 from orchestrator.core.volumes.slots import local_volumes
 
 JOB_WAIT = 60.0  # seconds
-GAP_WAIT = 12.0  # seconds; with the 3 s until a node is down, that is Docker's timeout
+SILENT_NODE_WAIT = 12.0  # seconds; with the 3 s until a node is down, that is Docker's timeout
 REPORT_DELAY = 2.0  # seconds in which a node that has returned reports the tasks that it has lost
 
 
-def replaced_at(view: ServiceView, task: Task) -> float:
+def replacement_due_at(view: ServiceView, task: Task) -> float:
     """The wall-clock time from which a task whose node is down or removed gets a successor."""
     node = view.snapshot.nodes.get(task.node_id)
     if node is None or not is_silent(node) or task.status.state < TASK_STATE_ASSIGNED:
         return 0.0
     if is_job(view.service.spec):
-        return _since(view, task) + JOB_WAIT
+        return _node_state_since(view, task) + JOB_WAIT
     waits = view.writes_to_shared_storage or task.lease or view.budget.is_flapping(node)
-    return _since(view, task) + GAP_WAIT if waits else 0.0
+    return _node_state_since(view, task) + SILENT_NODE_WAIT if waits else 0.0
 
 
 def is_lost_for_good(state: ServiceState, slot: Slot) -> bool:
@@ -66,16 +66,18 @@ def is_lost_for_good(state: ServiceState, slot: Slot) -> bool:
     if task.status.state < TASK_STATE_ASSIGNED or (is_ended(task) and task.status.state != TASK_STATE_ORPHANED):
         return False
     node = state.snapshot.nodes.get(task.node_id)
-    is_lost = is_ended(task) or node is None or (is_silent(node) and _since(state, task) + JOB_WAIT <= state.now)
+    is_lost = (
+        is_ended(task) or node is None or (is_silent(node) and _node_state_since(state, task) + JOB_WAIT <= state.now)
+    )
     return is_lost and not allows_restart(task, slot.tasks, state.policy_of(task), state.now)
 
 
-def is_bound(state: ServiceState, task: Task) -> bool:
+def is_tied_to_node(state: ServiceState, task: Task) -> bool:
     """Whether the task is tied to its node, so that no other node may take over while that one sends no heartbeats.
 
     A task is tied by its data, by shared storage that it writes without a lease, or because no other node is
     allowed."""
-    if not _may_stay(state, task):
+    if not _may_stay_on_node(state, task):
         return False
     if state.is_sole_writer and not task.lease and shared_storage_of(state.snapshot, task):
         return True
@@ -83,25 +85,25 @@ def is_bound(state: ServiceState, task: Task) -> bool:
     return _has_data(state, task) or not any(_is_allowed(state, node) for node in others)
 
 
-def is_only_suspected(state: ServiceState, task: Task) -> bool:
+def is_stateless_on_silent_node(state: ServiceState, task: Task) -> bool:
     """Whether the task is stateless and its node sends no heartbeats, so that a successor may safely run beside it."""
     if state.node_condition(task) is not NodeCondition.LOST or not is_silent(state.snapshot.nodes[task.node_id]):
         return False
     is_stateless = not (
         _has_data(state, task) or state.writes_to_shared_storage or is_job(state.service.spec) or task.lease
     )
-    return is_stateless and _may_stay(state, task)
+    return is_stateless and _may_stay_on_node(state, task)
 
 
-def outlasts_outage(state: ServiceState, task: Task, successor: Task) -> bool:
+def stays_wanted_in_outage(state: ServiceState, task: Task, successor: Task) -> bool:
     """Whether a task whose node is down is not marked for shutdown yet, although it has this successor."""
     if state.node_condition(task) is not NodeCondition.LOST:
         return False
-    if not successor.node_id and is_bound(state, task):
+    if not successor.node_id and is_tied_to_node(state, task):
         return True
     is_prepared = successor.desired_state == TASK_STATE_READY and bool(successor.node_id)
     return serves_while_unfit(state, task) or (
-        is_only_suspected(state, task) and not is_prepared and not is_serving(successor)
+        is_stateless_on_silent_node(state, task) and not is_prepared and not is_serving(successor)
     )
 
 
@@ -111,36 +113,40 @@ def serves_while_unfit(state: ServiceState, task: Task) -> bool:
     An unfit node sends heartbeats, but its disk or tunnels do not work."""
     if state.node_condition(task) is not NodeCondition.LOST or is_job(state.service.spec):
         return False
-    return is_out_of_service(state.snapshot.nodes[task.node_id]) and is_serving(task) and _keeps_volumes(state, task)
+    return (
+        is_out_of_service(state.snapshot.nodes[task.node_id])
+        and is_serving(task)
+        and _volumes_stay_on_node(state, task)
+    )
 
 
-def dropped_at(state: ServiceState, successor: Task, old: Task) -> float | None:
+def successor_dropped_at(state: ServiceState, successor: Task, old: Task) -> float | None:
     """The wall-clock time at which to drop a successor that is redundant, because the old task's node is back.
 
     None if the successor is still needed."""
     is_same = successor.revision_id == old.revision_id if state.is_dirty(successor) else not state.is_dirty(old)
-    if not is_same or state.node_condition(old) is not NodeCondition.OK or not _may_stay(state, old):
+    if not is_same or state.node_condition(old) is not NodeCondition.OK or not _may_stay_on_node(state, old):
         return None
     if not successor.node_id:
         return 0.0  # also after a drain that has left the old task running
-    if seconds_of(successor.meta.created_at) > (back_at := _since(state, old)):
+    if seconds_of(successor.meta.created_at) > (back_at := _node_state_since(state, old)):
         return None  # it has another cause, such as rebalancing
     return None if is_serving(successor) and not is_serving(old) else back_at + REPORT_DELAY
 
 
-def _since(state: ServiceState, task: Task) -> float:
+def _node_state_since(state: ServiceState, task: Task) -> float:
     """When the task's node went down or returned. 0 if that is in the future, because a clock was wrong."""
     since = seconds_of(state.snapshot.nodes[task.node_id].status.since)
     return since if since <= state.now + JOB_WAIT else 0.0
 
 
-def _may_stay(state: ServiceState, task: Task) -> bool:
+def _may_stay_on_node(state: ServiceState, task: Task) -> bool:
     """Whether the task has started, and has no reason to leave its node other than an outage."""
     if not task.slot or not is_live(task) or task.status.state < TASK_STATE_STARTING:
         return False
     node = state.snapshot.nodes[task.node_id]
     has_gone = node.description.shutting_down or has_left(node)
-    return not has_gone and _is_allowed(state, node) and _keeps_volumes(state, task)
+    return not has_gone and _is_allowed(state, node) and _volumes_stay_on_node(state, task)
 
 
 def _is_allowed(state: ServiceState, node: Node) -> bool:
@@ -152,7 +158,7 @@ def _has_data(state: ServiceState, task: Task) -> bool:
     return has_volumes or state.has_anonymous_data_in(slot_key(task)) or any(directories_of(state.snapshot, task))
 
 
-def _keeps_volumes(state: ServiceState, task: Task) -> bool:
+def _volumes_stay_on_node(state: ServiceState, task: Task) -> bool:
     volumes = volumes_with_primary(state.snapshot, state.whole_spec, task.service_name, task.slot)
     node = state.snapshot.nodes[task.node_id]
     return all(each.home.node_id == node.id and not _stops_tasks(each.home, node) for each in volumes)

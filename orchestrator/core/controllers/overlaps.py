@@ -16,15 +16,15 @@ from swarm.v1.types_pb2 import UPDATE_ORDER_START_FIRST, Task, UpdateOrder
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.services.rollbacks import stack_rollback_order
-from orchestrator.core.services.update_defaults import config_of, must_stop_first
+from orchestrator.core.services.update_defaults import active_update_config, must_stop_first
 
 MAX_STOPPING = 3  # stopping tasks of one slot beside which another may start
 
 
-def order_in_force(state: ServiceState) -> UpdateOrder.ValueType:
+def current_update_order(state: ServiceState) -> UpdateOrder.ValueType:
     """The order of the service's updates, or that of its rollbacks during one."""
     service = state.service
-    return config_of(service).order or state.default_order or stack_rollback_order(state.snapshot, service)
+    return active_update_config(service).order or state.default_order or stack_rollback_order(state.snapshot, service)
 
 
 def must_wait_for(state: ServiceState, slot: Slot, stopping: Sequence[Task]) -> bool:
@@ -44,7 +44,7 @@ def delays_replacement(state: ServiceState, slot: Slot) -> bool:
 
 
 def _may_overlap(state: ServiceState, slot: Slot, stopping: Sequence[Task]) -> bool:
-    if order_in_force(state) != UPDATE_ORDER_START_FIRST or _runs_alone(state):
+    if current_update_order(state) != UPDATE_ORDER_START_FIRST or _must_run_alone(state):
         return False
     if any(task.stop_first_reason for task in slot.current):
         return False  # no node had room for two, and only a prepared task can take the place of a stopping one
@@ -54,7 +54,7 @@ def _may_overlap(state: ServiceState, slot: Slot, stopping: Sequence[Task]) -> b
     return not (writes_data or state.is_sole_writer or state.why_stop_first(slot.key))
 
 
-def _runs_alone(state: ServiceState) -> bool:
+def _must_run_alone(state: ServiceState) -> bool:
     """Whether two tasks of a slot must never run at the same time, whatever the update order says."""
     service = state.service
     is_exclusive = is_job(service.spec) or forms_quorum(state.snapshot, service)

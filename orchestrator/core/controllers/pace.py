@@ -16,7 +16,7 @@ from orchestrator.core.controllers.disruption import Disruptions, serves
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceView, Slot
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.crashes import crash_loop
-from orchestrator.core.services.update_defaults import awaited_period, config_of, parallelism
+from orchestrator.core.services.update_defaults import active_update_config, parallelism, seconds_before_replacing
 from orchestrator.core.store import earliest
 from orchestrator.core.store.states import is_ended, is_healthy, needs_old_address
 
@@ -36,11 +36,11 @@ def awaits_verdict(service: Service, task: Task) -> bool:
     return task.revision_id == service.revision_id and seconds_of(task.meta.created_at) >= seconds_of(status.started_at)
 
 
-def outlived_at(service: Service, task: Task) -> float:
+def monitor_period_ends_at(service: Service, task: Task) -> float:
     """The wall-clock time at which a running task's monitor period ends.
 
     That is `VERDICT_TIMEOUT` later while the task's 5xx rate has yet to be checked."""
-    end = seconds_of(task.status.recorded_at) + awaited_period(service)
+    end = seconds_of(task.status.recorded_at) + seconds_before_replacing(service)
     return end + VERDICT_TIMEOUT if awaits_verdict(service, task) else end
 
 
@@ -69,9 +69,9 @@ class HandoverLimiter:
         if is_superseded and not is_paused(self.state.service):
             return False
         if self._between is None:
-            self._between = sum(map(self._is_between, self.slots))
-            self._settling = [at for slot in self.slots if (at := self._settles_at(slot)) > self.state.now]
-        config, slots = config_of(self.state.service), len(self.slots) + len(self.state.idle)
+            self._between = sum(map(self._is_in_handover, self.slots))
+            self._settling = [at for slot in self.slots if (at := self._delay_ends_at(slot)) > self.state.now]
+        config, slots = active_update_config(self.state.service), len(self.slots) + len(self.state.idle)
         if is_superseded or (is_dirty(old) and not is_dirty(new)):
             if self.state.watched_until and serves(self.state, old):
                 self.next_at = self.state.watched_until
@@ -88,9 +88,9 @@ class HandoverLimiter:
     def waits_for(self, slot: Slot) -> bool:
         """Whether the slot may delay the handover of another, because its own handover or the delay after it is not
         over."""
-        return self._is_between(slot) or (len(slot.tasks) > 1 and self._settles_at(slot) > self.state.now)
+        return self._is_in_handover(slot) or (len(slot.tasks) > 1 and self._delay_ends_at(slot) > self.state.now)
 
-    def _is_between(self, slot: Slot) -> bool:
+    def _is_in_handover(self, slot: Slot) -> bool:
         newest = slot.newest
         may_start = newest.status.state >= TASK_STATE_READY or needs_old_address(newest) or newest.stop_first_reason
         if slot.older or is_ended(newest) or not may_start or is_healthy(newest):
@@ -99,9 +99,9 @@ class HandoverLimiter:
         is_looping = crash_loop(self.state.service, own, self.state.now) is not None
         return not is_looping and self.state.node_condition(newest) is NodeCondition.OK
 
-    def _settles_at(self, slot: Slot) -> float:
+    def _delay_ends_at(self, slot: Slot) -> float:
         newest = slot.newest
         replaced = any(task.revision_id != newest.revision_id for task in slot.tasks)
         if slot.older or not replaced or not is_healthy(newest):
             return 0.0
-        return seconds_of(newest.status.recorded_at) + seconds_of(config_of(self.state.service).delay)
+        return seconds_of(newest.status.recorded_at) + seconds_of(active_update_config(self.state.service).delay)

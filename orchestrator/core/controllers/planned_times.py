@@ -14,11 +14,11 @@ from swarm.v1.types_pb2 import Service
 MAX_PERIODS = 8
 
 
-def next_planned(service: Service, after: float) -> float | None:
+def next_planned_time(service: Service, after: float) -> float | None:
     """The first time of the job's cron schedule after `after` for which the job has not run yet."""
-    planned = _firing(service, after)
+    planned = _next_cron_time(service, after)
     while planned is not None and (until := ran_until(service, planned)):
-        planned = _firing(service, until)
+        planned = _next_cron_time(service, until)
     return planned
 
 
@@ -28,7 +28,7 @@ def ran_until(service: Service, planned: float) -> float:
     return max((until for since, until in (*_periods(service), *single) if since <= planned <= until), default=0.0)
 
 
-def note_run(service: Service, planned: float) -> None:
+def record_run(service: Service, planned: float) -> None:
     """Records in `service` that the job has run for the planned time."""
     periods = sorted([*_periods(service), (planned, planned)])
 
@@ -36,7 +36,7 @@ def note_run(service: Service, planned: float) -> None:
         periods[place : place + 2] = [(periods[place][0], periods[place + 1][1])]
 
     for place in reversed(range(len(periods) - 1)):
-        if _firing(service, periods[place][1]) == periods[place + 1][0]:
+        if _next_cron_time(service, periods[place][1]) == periods[place + 1][0]:
             join(place)
     if len(periods) > MAX_PERIODS:
         gaps = [since - until for (_, until), (since, _) in pairwise(periods)]
@@ -50,5 +50,5 @@ def _periods(service: Service) -> list[tuple[float, float]]:
     return [(seconds_of(each.since), seconds_of(each.until)) for each in service.schedule_status.ran]
 
 
-def _firing(service: Service, after: float) -> float | None:
+def _next_cron_time(service: Service, after: float) -> float | None:
     return next_firing(service.spec.schedule.cron, service.spec.schedule.time_zone, after)

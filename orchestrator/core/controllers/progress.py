@@ -47,24 +47,24 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.canaries import canary_state
 from orchestrator.core.controllers.dependencies import describe, unmet_dependency
-from orchestrator.core.controllers.disruption import is_vacant, lasting_hold
+from orchestrator.core.controllers.disruption import find_lasting_block, is_vacant
 from orchestrator.core.controllers.expected_tasks import expected_tasks
 from orchestrator.core.controllers.modes import Mode, mode_of
 from orchestrator.core.controllers.outages import is_lost_for_good
 from orchestrator.core.controllers.overlaps import delays_replacement, delays_update
-from orchestrator.core.controllers.pace import awaits_verdict, outlived_at
+from orchestrator.core.controllers.pace import awaits_verdict, monitor_period_ends_at
 from orchestrator.core.controllers.runs import has_timed_out
 from orchestrator.core.controllers.service_view import ServiceState, Slot
-from orchestrator.core.controllers.stall_reason import is_of_earlier_run, remark_on, stall_reason
-from orchestrator.core.controllers.updates import failures
+from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason, why_slot_has_two_tasks
+from orchestrator.core.controllers.updates import update_failure_in_slots
 from orchestrator.core.queries.closed_ports import has_closed_port
 from orchestrator.core.queries.pods import main_of, pod_of
 from orchestrator.core.queries.restarts import exited_by_itself, restart_at
-from orchestrator.core.queries.stopping_tasks import describe_deadline, is_finishing
+from orchestrator.core.queries.stopping_tasks import describe_deadline, is_slow_to_stop
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
 from orchestrator.core.services import alert_watch
 from orchestrator.core.services.site_watch import why_watched
-from orchestrator.core.services.update_defaults import is_hurrying, monitor_period
+from orchestrator.core.services.update_defaults import is_urgent_rollback, monitor_period
 from orchestrator.core.services.verdicts import start_failure
 from orchestrator.core.services.watching import WHY_WATCHED
 from orchestrator.core.store import Snapshot
@@ -133,12 +133,12 @@ class TaskCounts:
 
     def problem(self, service: Service) -> str:
         """Why one of the service's tasks does not run, from its own status or that of its predecessor. May be empty."""
-        troubled = nsmallest(MAX_EXAMINED, self._snapshot.tasks.troubled(service.id), key=_age)
+        troubled = nsmallest(MAX_EXAMINED, self._snapshot.tasks.troubled(service.id), key=_newest_first)
         # A later run of a job supersedes the problems of earlier ones.
         keys = None if troubled and service.runs else set(map(slot_key, troubled))
         newest: dict[tuple[int, str], Task] = {}
         for task in sorted(
-            (task for _, tasks in self._snapshot.tasks.slots(service.id, keys) for task in tasks), key=_age
+            (task for _, tasks in self._snapshot.tasks.slots(service.id, keys) for task in tasks), key=_newest_first
         ):
             place = (task.slot, "" if task.slot else task.node_id)
             current = newest.setdefault(place, task)
@@ -146,11 +146,11 @@ class TaskCounts:
                 continue
             replaced = task is not current and current.consecutive_failures > 0
             if text := _problem_of(task) if task is current or replaced else "":
-                return _shortened(text)
+                return _shorten_problem(text)
         return ""
 
 
-def _shortened(problem: str) -> str:
+def _shorten_problem(problem: str) -> str:
     """Cuts a long problem after a whole clause if it can, because half of an advised command could do harm."""
     if len(problem) <= MAX_PROBLEM:
         return problem
@@ -158,7 +158,7 @@ def _shortened(problem: str) -> str:
     return problem[: end if end > 0 else MAX_PROBLEM]
 
 
-def _age(task: Task) -> int:
+def _newest_first(task: Task) -> int:
     return -task.meta.created_index
 
 
@@ -206,15 +206,17 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
     all_slots = state.slots()
     slots = mode.awaited(state, all_slots)
     if slots is None:
-        return RolloutProgress(OUTCOME_CONVERGED, f"service {service.spec.name} {_next_run(snapshot, service, now)}")
+        return RolloutProgress(
+            OUTCOME_CONVERGED, f"service {service.spec.name} {_describe_next_run(snapshot, service, now)}"
+        )
     main = main_of(snapshot, service.id)
     in_rollback = before.state == UPDATE_STATE_ROLLBACK_STARTED
     if main is not None or any(is_unplaceable(slot.newest) for slot in slots):
-        progress.vacant = _vacant(snapshot, main or service, now, in_rollback=in_rollback)
+        progress.vacant = _tasks_of_vacant_slots(snapshot, main or service, now, in_rollback=in_rollback)
         excused = {task.id for task in progress.vacant}
         slots = [slot for slot in slots if slot.newest.id not in excused]
     for slot in slots:
-        _list_for(state, mode, slot, progress).append(slot.newest)
+        _progress_list_for(state, mode, slot, progress).append(slot.newest)
     desired, expected = mode.desired(snapshot, service), expected_tasks(snapshot, service)
     if service.stopped:
         progress.pending += [task for slot in all_slots for task in slot.leaving]
@@ -224,24 +226,31 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
     done = 0 if main is None else mode.completed(snapshot, main)  # these pods have no sidecars any more
     lacks_node = not service.stopped and expected > desired
     if not progress.pending and len(slots) + done + len(progress.vacant) == desired and not lacks_node:
-        monitored = [] if is_hurrying(service) or (in_rollback and service.update_status.hurries) else progress.arrived
-        progress.stable_in = max(_stable_in(service, monitored, now), (state.watched_until or now) - now)
+        monitored = (
+            [] if is_urgent_rollback(service) or (in_rollback and service.update_status.hurries) else progress.arrived
+        )
+        progress.stable_in = max(_monitor_seconds_left(service, monitored, now), (state.watched_until or now) - now)
     if not service.HasField("canary") and service.update_status.alert_watch != before.alert_watch:
         progress.unjudged = alert_watch.why_unjudged(service)
-    progress.outcome, progress.message = _conclusion(state, slots, progress, before, now)
-    if not progress.outcome and (old := _awaited_stop(state, all_slots, lacks_slots=len(slots) < desired)):
+    progress.outcome, progress.message = _outcome_and_message(state, slots, progress, before, now)
+    if not progress.outcome and (old := _awaited_stopping_task(state, all_slots, lacks_slots=len(slots) < desired)):
         progress.stopping_task_id = old.id
         progress.message = progress.message or _describe_wait(snapshot, old, now)
     return progress
 
 
-def _awaited_stop(state: ServiceState, slots: Sequence[Slot], *, lacks_slots: bool) -> Task | None:
+def _awaited_stopping_task(state: ServiceState, slots: Sequence[Slot], *, lacks_slots: bool) -> Task | None:
     """A task that takes long to stop, and that the service's change is waiting for. None if there is none."""
-    awaited = (task for slot in slots if slot.leaving and _is_held(state, slot, lacks_slots) for task in slot.leaving)
-    return next((task for task in awaited if is_finishing(state.snapshot, task, state.now)), None)
+    awaited = (
+        task
+        for slot in slots
+        if slot.leaving and _waits_for_stopping_tasks(state, slot, lacks_slots)
+        for task in slot.leaving
+    )
+    return next((task for task in awaited if is_slow_to_stop(state.snapshot, task, state.now)), None)
 
 
-def _is_held(state: ServiceState, slot: Slot, lacks_slots: bool) -> bool:
+def _waits_for_stopping_tasks(state: ServiceState, slot: Slot, lacks_slots: bool) -> bool:
     """Whether the service waits for the slot's stopping tasks."""
     if not slot.current:
         return state.service.stopped or lacks_slots
@@ -256,7 +265,7 @@ def _describe_wait(snapshot: Snapshot, old: Task, now: float) -> str:
     return f"waiting until the old task of {name} on {node} has finished its work ({describe_deadline(snapshot, old, now)})"
 
 
-def _conclusion(
+def _outcome_and_message(
     state: ServiceState, slots: Sequence[Slot], progress: RolloutProgress, before: UpdateStatus, now: float
 ) -> tuple[Outcome.ValueType, str]:
     """The outcome of the rollout with its message. While there is no outcome, the message says what it waits for."""
@@ -264,16 +273,16 @@ def _conclusion(
     outcome, message = _outcome_of_waiting(state) if waits else _outcome(state, progress, before)
     if outcome != OUTCOME_UNSPECIFIED or message:
         return outcome, message
-    if hold := "; ".join(lasting_hold(state.snapshot, state.service, now) or ()):
+    if hold := "; ".join(find_lasting_block(state.snapshot, state.service, now) or ()):
         return outcome, hold
     if state.watched_until:
         return outcome, f"the new version {WHY_WATCHED}"
-    reason = stall_reason(state.snapshot, state.service, now) or _remark(state, slots)
+    reason = stall_reason(state.snapshot, state.service, now) or _describe_replacement(state, slots)
     watched = why_watched(state.service) or alert_watch.why_watched(state.snapshot, state.service)
-    return outcome, reason or watched or _no_node(state)
+    return outcome, reason or watched or _describe_missing_node(state)
 
 
-def _vacant(snapshot: Snapshot, service: Service, now: float, *, in_rollback: bool) -> list[Task]:
+def _tasks_of_vacant_slots(snapshot: Snapshot, service: Service, now: float, *, in_rollback: bool) -> list[Task]:
     """The newest task of each slot that does not serve, fits no node, and need not be waited for.
 
     Empty if that is true of all slots, and for jobs."""
@@ -296,20 +305,22 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
     mode = mode_of(service)
     slots = mode.awaited(state, state.slots()) or ()
     for slot in slots:
-        _list_for(state, mode, slot, progress).append(slot.newest)
+        _progress_list_for(state, mode, slot, progress).append(slot.newest)
     if not progress.pending and len(slots) == mode.desired(snapshot, state.service):
         left = (
-            outlived_at(state.service, task) - now for task in progress.arrived if awaits_verdict(state.service, task)
+            monitor_period_ends_at(state.service, task) - now
+            for task in progress.arrived
+            if awaits_verdict(state.service, task)
         )
-        progress.stable_in = _stable_in(service, progress.arrived, now) or min(1.0, max([0.0, *left]))
+        progress.stable_in = _monitor_seconds_left(service, progress.arrived, now) or min(1.0, max([0.0, *left]))
     if (
         failure := service.canary.failure
-        or failures(state, slots, len(slots))
+        or update_failure_in_slots(state, slots, len(slots))
         or alert_watch.watch_of(service).verdict.failure
     ):
         if service.canary.failure:  # otherwise the next round applies the failure action
             progress.outcome, progress.message = OUTCOME_PAUSED, f"the canary of service {name} is paused: {failure}"
-    elif failure := _failure(state, progress):
+    elif failure := _failure_reason(state, progress):
         progress.outcome, progress.message = OUTCOME_FAILED, f"the canary of service {name} does not run: {failure}"
     elif progress.stable_in == 0 and alert_watch.awaited_conditions(snapshot, service):
         progress.message = alert_watch.why_watched(snapshot, service)
@@ -321,22 +332,24 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
     return progress
 
 
-def _remark(state: ServiceState, slots: Sequence[Slot]) -> str:
+def _describe_replacement(state: ServiceState, slots: Sequence[Slot]) -> str:
     """Why the first slot that is being replaced has two tasks."""
     for slot in slots:
-        remark = remark_on(state.snapshot, state.service, slot.tasks, state.now) if len(slot.tasks) > 1 else ""
+        remark = (
+            why_slot_has_two_tasks(state.snapshot, state.service, slot.tasks, state.now) if len(slot.tasks) > 1 else ""
+        )
         if remark:
             return f"{task_name(slot.newest.service_name, slot.newest.slot, slot.newest.node_id)} {remark}"
     return ""
 
 
-def _no_node(state: ServiceState) -> str:
+def _describe_missing_node(state: ServiceState) -> str:
     mode = mode_of(state.service)
     is_empty = mode.follows_nodes and not mode.desired(state.snapshot, state.service)
     return "it has no task, because no node can run it" if is_empty else ""
 
 
-def _next_run(snapshot: Snapshot, service: Service, now: float) -> str:
+def _describe_next_run(snapshot: Snapshot, service: Service, now: float) -> str:
     if is_isolated(snapshot.cluster):
         return f"follows its schedule after `{swarmctl('swarm resume')}`"
     schedule = service.spec.schedule
@@ -344,7 +357,7 @@ def _next_run(snapshot: Snapshot, service: Service, now: float) -> str:
     return "never runs again" if at is None else f"runs next at {show_time(at, schedule.time_zone)}"
 
 
-def _list_for(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProgress) -> list[Task]:
+def _progress_list_for(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProgress) -> list[Task]:
     newest = slot.newest
     if is_paused(state.service) and any(map(mode.has_arrived, slot.current)):
         return progress.arrived  # a paused update does not replace the task
@@ -359,7 +372,7 @@ def _list_for(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProg
     return progress.arrived if newest.status.state == TASK_STATE_COMPLETE else progress.failed
 
 
-def _stable_in(service: Service, tasks: Sequence[Task], now: float) -> float:
+def _monitor_seconds_left(service: Service, tasks: Sequence[Task], now: float) -> float:
     """Seconds until the monitor period ends. At most the whole period, even if the managers' clocks differ."""
     period = monitor_period(service.spec.update)
     ages = [now - seconds_of(task.status.recorded_at) for task in tasks if not is_ended(task)]
@@ -377,7 +390,7 @@ def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatu
         return outcome, ": ".join(filter(None, (sentence.format(name), service.update_status.reason or status.message)))
     if status.state in IN_PROGRESS:
         return OUTCOME_UNSPECIFIED, ""
-    failure = _failure(state, progress)
+    failure = _failure_reason(state, progress)
     if failure:
         return OUTCOME_FAILED, f"service {name} did not converge: {failure}"
     if progress.stable_in != 0:
@@ -388,10 +401,10 @@ def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatu
     remark = (
         "its update is still paused"
         if is_paused(service)
-        else vacancy(progress.vacant)
-        or _ended(progress.arrived)
-        or closed_port(service, progress.arrived)
-        or _no_node(state)
+        else describe_vacant_slot(progress.vacant)
+        or _describe_ended_tasks(progress.arrived)
+        or describe_closed_port(service, progress.arrived)
+        or _describe_missing_node(state)
     )
     remark = "; ".join(filter(None, (remark, progress.unjudged)))
     return OUTCOME_CONVERGED, f"service {name} {verb}" + (f": {remark}" if remark else "")
@@ -411,23 +424,25 @@ def _outcome_of_waiting(state: ServiceState) -> tuple[Outcome.ValueType, str]:
     return OUTCOME_FAILED, f"service {state.service.spec.name} waits because {found.message}"
 
 
-def _ended(tasks: Sequence[Task]) -> str:
+def _describe_ended_tasks(tasks: Sequence[Task]) -> str:
     """Says how many tasks have ended, for example `2 tasks ran to the end, 1 task running`. Empty if none ended."""
     completed = sum(map(is_ended, tasks))
     running = len(tasks) - completed
     if not completed:
         return ""
-    return f"{_tasks(completed)} ran to the end" + (f", {_tasks(running)} running" if running else "")
+    return f"{_format_task_count(completed)} ran to the end" + (
+        f", {_format_task_count(running)} running" if running else ""
+    )
 
 
-def vacancy(tasks: Sequence[Task]) -> str:
+def describe_vacant_slot(tasks: Sequence[Task]) -> str:
     """Describes the first of these tasks, which a change did not wait for, and why it does not run. Empty if none."""
     for task in tasks:
         return f"{task_name(task.service_name, task.slot, task.node_id)} does not run yet: {task.status.message}"
     return ""
 
 
-def closed_port(service: Service, tasks: Sequence[Task]) -> str:
+def describe_closed_port(service: Service, tasks: Sequence[Task]) -> str:
     """Describes the first task that became RUNNING although the port of its route was closed. Empty if there is
     none."""
     for task in tasks:
@@ -437,11 +452,11 @@ def closed_port(service: Service, tasks: Sequence[Task]) -> str:
     return ""
 
 
-def _tasks(count: int) -> str:
+def _format_task_count(count: int) -> str:
     return f"{count} task" if count == 1 else f"{count} tasks"
 
 
-def _failure(state: ServiceState, progress: RolloutProgress) -> str:
+def _failure_reason(state: ServiceState, progress: RolloutProgress) -> str:
     """Why the change has failed. Empty if it may still succeed."""
     if has_timed_out(state) and not state.service.stopped:
         return "its run exceeded the job's timeout and was stopped"

@@ -44,8 +44,8 @@ def reap_service(snapshot: Snapshot, service_id: str, keys: Iterable[SlotKey] | 
     is_idle = not snapshot.tasks.any_wanted(service_id)
     history = [tasks for tasks in slots if len(tasks) > 1 or not is_wanted(tasks[0])]
     for tasks in sorted(history, key=lambda tasks: tasks[0].id):
-        old = _forgettable(snapshot, service, tasks, is_idle=is_idle)
-        kept = _showing_data(snapshot, service, tasks[-1]) if old else ()
+        old = _removable_tasks(snapshot, service, tasks, is_idle=is_idle)
+        kept = _ids_of_tasks_locating_data(snapshot, service, tasks[-1]) if old else ()
         changes += [Remove(kinds.TASK, task.id) for task in old if task.id not in kept]
     referenced = {service.revision_id, service.previous_revision_id, *(run.revision_id for run in service.runs)}
     referenced |= {service.canary.revision_id, service.previous_spec.revision_id}
@@ -67,7 +67,9 @@ def reap_versions(snapshot: Snapshot) -> list[Change]:
     ]
     if not old:
         return []
-    named = {key for user in (*snapshot.revisions, *snapshot.services.routed()) for key in kinds.used_by(user.spec)}
+    named = {
+        key for user in (*snapshot.revisions, *snapshot.services.routed()) for key in kinds.keys_used_by(user.spec)
+    }
     return [Remove(kind, id_) for kind, id_ in sorted(old, key=lambda key: key[1]) if (kind, id_) not in named]
 
 
@@ -79,16 +81,16 @@ def may_forget(snapshot: Snapshot, task: Task) -> bool:
     return is_confirmed_stopped(task) or (is_gone and not may_hold_lease(task))
 
 
-def _forgettable(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...], *, is_idle: bool) -> list[Task]:
+def _removable_tasks(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...], *, is_idle: bool) -> list[Task]:
     """The tasks of one slot that may be removed from the store."""
     finished = [task for task in tasks if not is_wanted(task) and may_forget(snapshot, task)]
     if not _has_slot(service, tasks, is_idle=is_idle):
         return finished
     # Tasks of removed nodes hold their addresses until they leave the store, so remove all of them.
     unconfirmed = [task for task in finished if not is_confirmed_stopped(task)]
-    unplaced = [task for task in finished if _is_noise(service, task)]
-    history = [task for task in finished if is_confirmed_stopped(task) and not _is_noise(service, task)]
-    return unconfirmed + unplaced + _beyond_limit(snapshot, service, tasks, history)
+    unplaced = [task for task in finished if _is_useless_as_history(service, task)]
+    history = [task for task in finished if is_confirmed_stopped(task) and not _is_useless_as_history(service, task)]
+    return unconfirmed + unplaced + _tasks_beyond_history_limit(snapshot, service, tasks, history)
 
 
 def _has_slot(service: Service, tasks: Sequence[Task], *, is_idle: bool) -> bool:
@@ -98,7 +100,9 @@ def _has_slot(service: Service, tasks: Sequence[Task], *, is_idle: bool) -> bool
     return is_idle and not tasks[0].run
 
 
-def _beyond_limit(snapshot: Snapshot, service: Service, tasks: Sequence[Task], history: list[Task]) -> list[Task]:
+def _tasks_beyond_history_limit(
+    snapshot: Snapshot, service: Service, tasks: Sequence[Task], history: list[Task]
+) -> list[Task]:
     """The finished tasks of a slot that exceed the task history limit, except those that later decisions read."""
     keep = history_limit(snapshot)
     if (revision := snapshot.revisions.get(service.revision_id)) is not None:
@@ -106,33 +110,37 @@ def _beyond_limit(snapshot: Snapshot, service: Service, tasks: Sequence[Task], h
     oldest = history[: max(0, len(history) - keep)]
     if not oldest:
         return []
-    needed = [_last(history, has_run)]
+    needed = [_last_matching(history, has_run)]
     if may_keep_data(snapshot, service):
         needed += (
-            _last(tasks, lambda task: was_ready(task, service.spec)),
-            _last(history, may_have_written),
-            _last(history, lambda task: may_have_written(task) and not task.status.has_only_added),
-            _last(tasks, lambda task: task.upgrade.HasField("snapshot_at")),
+            _last_matching(tasks, lambda task: was_ready(task, service.spec)),
+            _last_matching(history, may_have_written),
+            _last_matching(history, lambda task: may_have_written(task) and not task.status.has_only_added),
+            _last_matching(tasks, lambda task: task.upgrade.HasField("snapshot_at")),
         )
     needed_ids = {task.id for task in needed if task is not None}
     return [task for task in oldest if task.id not in needed_ids]
 
 
-def _last(tasks: Sequence[Task], fits: Callable[[Task], bool]) -> Task | None:
+def _last_matching(tasks: Sequence[Task], fits: Callable[[Task], bool]) -> Task | None:
     return next(filter(fits, reversed(tasks)), None)
 
 
-def _showing_data(snapshot: Snapshot, service: Service, task: Task) -> set[str]:
+def _ids_of_tasks_locating_data(snapshot: Snapshot, service: Service, task: Task) -> set[str]:
     """The ids of the tasks that show where the data of this task's slot is."""
     if task.run:
         return set()
     others = (each for each in data_of(snapshot, task) if binds_slot(service, each))
     found = (*volumes_of(snapshot, task, service.spec.task), *others)
-    holders = {each.holder.id for each in anonymous.of_task(snapshot, task) if _is_needed(snapshot, each)}
+    holders = {
+        each.holder.id
+        for each in anonymous.inherited_by_task(snapshot, task)
+        if _is_volume_holder_needed(snapshot, each)
+    }
     return holders | {each.task_id for each in found if not each.hostname}
 
 
-def _is_needed(snapshot: Snapshot, inherited: anonymous.Inherited) -> bool:
+def _is_volume_holder_needed(snapshot: Snapshot, inherited: anonymous.InheritedVolume) -> bool:
     """Whether the old task that records an anonymous volume must stay in the store.
 
     It stays while its node is in the swarm. If the volume has moved to another node, the task stays even longer,
@@ -141,7 +149,7 @@ def _is_needed(snapshot: Snapshot, inherited: anonymous.Inherited) -> bool:
     return has_moved or inherited.holder.node_id in snapshot.nodes
 
 
-def _is_noise(service: Service, task: Task) -> bool:
+def _is_useless_as_history(service: Service, task: Task) -> bool:
     """Whether a replaced task never reached a node, so that the history would show it as pending for ever.
 
     False for a job's task and during an update, because runs and updates still count such tasks."""

@@ -33,18 +33,18 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.disruption import serves
-from orchestrator.core.controllers.majority import health_of_members, needed_members
+from orchestrator.core.controllers.majority import blocking_members, health_of_members
 from orchestrator.core.controllers.modes import mode_of
-from orchestrator.core.controllers.separation import separations
+from orchestrator.core.controllers.separation import plan_separations
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.core.queries.lookup import name_of_task
-from orchestrator.core.queries.node_filters import Demand, Refusals, whole_demand
+from orchestrator.core.queries.node_filters import Demand, Refusals, full_demand
 from orchestrator.core.queries.quorums import forms_quorum, peers_of
-from orchestrator.core.queries.tallies import NodeTally, tally
+from orchestrator.core.queries.tallies import NodeTally, tally_node
 from orchestrator.core.queries.volumes import mount_holds_data
 from orchestrator.core.scheduler.members import destination_of
 from orchestrator.core.scheduler.spread import BranchKey, branches_of
-from orchestrator.core.services.update_defaults import parallelism, to_set_parallelism
+from orchestrator.core.services.update_defaults import parallelism, parallelism_advice
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_healthy, is_live
 
@@ -77,7 +77,9 @@ def plan_moves(
     services = list(services)
     tallies = _settled_tallies(snapshot)
     plan = MovePlan()
-    movable = [found for service in services if (found := _Movable.of(snapshot, service, tallies, now)) is not None]
+    movable = [
+        found for service in services if (found := _MovableService.of(snapshot, service, tallies, now)) is not None
+    ]
     plan.under_way = any(found.under_way for found in movable)
     for own in (True, False):  # first spread each service, which often spreads the total load too
         while _plan_round(movable, plan, own=own):
@@ -85,15 +87,15 @@ def plan_moves(
     waiting = {move.task.service_id for move in plan.later} - {move.task.service_id for move in plan.begin}
     plan.holds = [found.hold(snapshot) for found in movable if found.missing and found.service.id in waiting]
     for group in _groups_to_separate(snapshot, services, with_volumes):
-        _separate(snapshot, group, with_volumes, plan, now)
+        _plan_separation(snapshot, group, with_volumes, plan, now)
     return plan
 
 
-def moves_away(snapshot: Snapshot, tasks: Sequence[Task], now: float) -> list[Move]:
+def plan_moves_away(snapshot: Snapshot, tasks: Sequence[Task], now: float) -> list[Move]:
     """Plans a move to the best other node for each of these tasks that may move, even if the load gets less even."""
     tallies, moves = _settled_tallies(snapshot) if tasks else {}, []
     for service in filter(None, map(snapshot.services.get, sorted({task.service_id for task in tasks}))):
-        movable = _Movable.of(snapshot, service, tallies, now)
+        movable = _MovableService.of(snapshot, service, tallies, now)
         for task in tasks:
             if movable is not None and (move := movable.away(task)) is not None:
                 movable.apply(move)
@@ -105,16 +107,16 @@ def _settled_tallies(snapshot: Snapshot) -> dict[str, NodeTally]:
     """What each node will run when the current replacements have finished, by node id.
 
     Of several live tasks in a slot, only the newest is counted."""
-    tallies = {node.id: tally(snapshot, node) for node in snapshot.nodes}
+    tallies = {node.id: tally_node(snapshot, node) for node in snapshot.nodes}
     for service in snapshot.services:
         for _, tasks in snapshot.tasks.slots(service.id):
             if len(tasks) > 1:
                 for task in list(filter(is_live, tasks))[:-1]:
-                    _leave(tallies, task)
+                    _subtract_task(tallies, task)
     return tallies
 
 
-def _plan_round(movable: Iterable[_Movable], plan: MovePlan, *, own: bool) -> bool:
+def _plan_round(movable: Iterable[_MovableService], plan: MovePlan, *, own: bool) -> bool:
     """Adds the best move of each service to the plan. Returns whether there was any."""
     moved = False
     for found in movable:
@@ -136,16 +138,20 @@ def _groups_to_separate(
     groups: dict[str, list[Service]] = {}
     for service in services:
         peers = peers_of(snapshot, service)
-        if peers and (forms_quorum(snapshot, service) or service.id in with_volumes) and _is_idle(service):
+        if (
+            peers
+            and (forms_quorum(snapshot, service) or service.id in with_volumes)
+            and _has_no_pending_change(service)
+        ):
             groups.setdefault(peers[0].id, []).append(service)
     return groups.values()
 
 
-def _is_idle(service: Service) -> bool:
+def _has_no_pending_change(service: Service) -> bool:
     return not (service.removing or service.waiting) and service.update_status.state in _IDLE
 
 
-def _separate(
+def _plan_separation(
     snapshot: Snapshot, group: Sequence[Service], with_volumes: Collection[str], plan: MovePlan, now: float
 ) -> None:
     """Adds the moves to `plan` that put the members of one quorum on different nodes and in different zones."""
@@ -156,15 +162,15 @@ def _separate(
     is_moving = any(each.is_healthy and destination_of(snapshot, each) != each.node_id for each in members)
     plan.under_way |= is_moving
     movable = [each for each in members if each.service.id in allowed]
-    for number, found in enumerate(separations(snapshot, members, movable, now)):
-        needed = needed_members(member_health, [found.member.id])
+    for number, found in enumerate(plan_separations(snapshot, members, movable, now)):
+        needed = blocking_members(member_health, [found.member.id])
         may_begin = not (number or is_moving or needed)
         (plan.begin if may_begin else plan.later).append(Move(found.task, found.node_id, found.has_volumes))
         if not number and (missing := [each.member.name for each in needed if not each.is_changing]):
             plan.holds.append(f"{found.member.name} does not move while {missing[0]} does not serve; repair that first")
 
 
-def _leave(tallies: dict[str, NodeTally], task: Task) -> None:
+def _subtract_task(tallies: dict[str, NodeTally], task: Task) -> None:
     found = tallies.get(task.node_id)
     if found is not None:
         found.tasks -= 1
@@ -172,7 +178,7 @@ def _leave(tallies: dict[str, NodeTally], task: Task) -> None:
 
 
 @dataclass
-class _Movable:
+class _MovableService:
     """A service whose tasks may move, and the nodes that may run them."""
 
     service: Service
@@ -186,11 +192,13 @@ class _Movable:
     missing: list[Task]  # the newest task of each slot that does not serve
 
     @classmethod
-    def of(cls, snapshot: Snapshot, service: Service, tallies: dict[str, NodeTally], now: float) -> _Movable | None:
+    def of(
+        cls, snapshot: Snapshot, service: Service, tallies: dict[str, NodeTally], now: float
+    ) -> _MovableService | None:
         revision = snapshot.revisions.get(service.revision_id)
         if (
             revision is None
-            or not _is_idle(service)
+            or not _has_no_pending_change(service)
             or forms_quorum(snapshot, service)
             or not mode_of(service).may_move
         ):
@@ -203,8 +211,8 @@ class _Movable:
         slots = [slot for slot in state.slots() if slot.current]
         if any(state.is_dirty(slot.newest) for slot in slots):
             return None
-        demand = whole_demand(snapshot, service.id, spec)
-        failed = _failures(snapshot, service, now)
+        demand = full_demand(snapshot, service.id, spec)
+        failed = _recent_failures_by_node(snapshot, service, now)
         by_node: dict[str, list[Task]] = {}
         for slot in slots:
             if _may_move(state, slot):
@@ -228,17 +236,17 @@ class _Movable:
 
     def hold(self, snapshot: Snapshot) -> str:
         name = self.service.spec.name
-        command = to_set_parallelism(snapshot, self.service, len(self.missing) + 1)
+        command = parallelism_advice(snapshot, self.service, len(self.missing) + 1)
         return f"no task of {name} moves while {name_of_task(self.missing[0])} does not serve; repair it, or: {command}"
 
     def best(self, *, own: bool) -> Move | None:
         """The move that improves the balance most, or None. If `own` is set, only moves that spread this service count."""
-        branches = self._branches()
+        branches = self._tasks_per_branch()
         even = (0,) * (len(self.preferences) + 2)
         found: tuple[tuple[int, ...], str, str] | None = None
         for source, tasks in self.tasks.items():
             for target in self.targets:
-                if not tasks or target.node.id == source or self._dislikes(target):
+                if not tasks or target.node.id == source or self._prefers_to_avoid(target):
                     continue
                 change = self._change(branches, self.tallies[source], target)
                 helps = change[:-1] < even[:-1] if own else change < even
@@ -251,21 +259,23 @@ class _Movable:
         """The move of this task that harms the balance least. None if it cannot move, or belongs to another service."""
         if task not in self.tasks.get(task.node_id, ()):
             return None
-        branches, source = self._branches(), self.tallies[task.node_id]
+        branches, source = self._tasks_per_branch(), self.tallies[task.node_id]
         others = (each for each in self.targets if each is not source)
         able = (each for each in others if self.demand.dynamic_refusal(each, task, Refusals()) is None)
-        best = min(able, key=lambda each: (self._dislikes(each), self._change(branches, source, each)), default=None)
+        best = min(
+            able, key=lambda each: (self._prefers_to_avoid(each), self._change(branches, source, each)), default=None
+        )
         return None if best is None else Move(task, best.node.id)
 
-    def _dislikes(self, target: NodeTally) -> bool:
+    def _prefers_to_avoid(self, target: NodeTally) -> bool:
         return bool(target.conflicts(self.service.spec.name, self.demand.avoid, preferred=True))
 
     def apply(self, move: Move) -> None:
         self.tasks[move.task.node_id].remove(move.task)
-        _leave(self.tallies, move.task)
+        _subtract_task(self.tallies, move.task)
         self.tallies[move.node_id].take(move.task, self.demand.resources, self.demand.avoid)
 
-    def _branches(self) -> Counter[BranchKey]:
+    def _tasks_per_branch(self) -> Counter[BranchKey]:
         """The number of the service's tasks in each branch of the placement preferences."""
         counts: Counter[BranchKey] = Counter()
         if self.preferences:
@@ -299,7 +309,7 @@ def _may_move(state: ServiceState, slot: Slot) -> bool:
     return settled_at <= state.now and state.node_condition(newest) is NodeCondition.OK
 
 
-def _failures(snapshot: Snapshot, service: Service, now: float) -> Counter[str]:
+def _recent_failures_by_node(snapshot: Snapshot, service: Service, now: float) -> Counter[str]:
     """How often tasks of the service failed recently, by node. Failures from before a node's last change do not count."""
     return Counter(
         task.node_id

@@ -17,8 +17,8 @@ from orchestrator.core.services.verdicts import has_crashed
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_ended, is_serving, is_wanted
 
-RECOVERY = 30.0  # seconds
-SHORT_RECOVERY = 6.0  # seconds after the restart of a service without a port; callers may use its socket file
+RECOVERY_PERIOD = 30.0  # seconds
+SHORT_RECOVERY_PERIOD = 6.0  # seconds after the restart of a service without a port; callers may use its socket file
 
 
 def recovered_at(snapshot: Snapshot, services: Sequence[Service], watched_since: float) -> float:
@@ -27,15 +27,17 @@ def recovered_at(snapshot: Snapshot, services: Sequence[Service], watched_since:
     Only errors after that time may fail an update. The time is infinite while a restarted service has no task yet. A
     service that stopped long before `watched_since` is ignored, because the stack has worked without it."""
     node_ids = {task.node_id for service in services for task in _tasks_that_ran(snapshot, service)}
-    changes = (seconds_of(node.status.since) + RECOVERY for node in filter(None, map(snapshot.nodes.get, node_ids)))
-    return max([*changes, restarted_at(snapshot, services, watched_since)])
+    changes = (
+        seconds_of(node.status.since) + RECOVERY_PERIOD for node in filter(None, map(snapshot.nodes.get, node_ids))
+    )
+    return max([*changes, recovered_from_restarts_at(snapshot, services, watched_since)])
 
 
-def restarted_at(snapshot: Snapshot, services: Iterable[Service], watched_since: float) -> float:
+def recovered_from_restarts_at(snapshot: Snapshot, services: Iterable[Service], watched_since: float) -> float:
     """The wall-clock time at which callers have recovered from restarts that left a service without a serving task.
 
     Unlike `recovered_at`, this ignores hosts that were lost or have returned."""
-    return max((_recovery_from_gap(snapshot, service, watched_since) for service in services), default=0.0)
+    return max((_recovered_from_downtime_at(snapshot, service, watched_since) for service in services), default=0.0)
 
 
 def serving_nodes(snapshot: Snapshot, services: Sequence[Service]) -> list[Node]:
@@ -50,22 +52,22 @@ def _tasks_that_ran(snapshot: Snapshot, service: Service) -> list[Task]:
     return [task for task in tasks if task.status.HasField("running_since")]
 
 
-def _recovery_from_gap(snapshot: Snapshot, service: Service, watched_since: float) -> float:
+def _recovered_from_downtime_at(snapshot: Snapshot, service: Service, watched_since: float) -> float:
     """The wall-clock time at which the service's callers have recovered from a restart with downtime.
 
     0 unless the last old task stopped before any new one served."""
     ran = _tasks_that_ran(snapshot, service)
     has_clients = bool(service.spec.routes) or any(map(client_ports, ran))
-    left = {task.id: _left_at(snapshot, task, has_clients) for task in ran}
+    left = {task.id: _stopped_serving_at(snapshot, task, has_clients) for task in ran}
     last = max((task for task in ran if left[task.id] < inf), key=lambda task: left[task.id], default=None)
     if last is None or has_crashed(last) or last.status.state == TASK_STATE_COMPLETE:
         return 0.0
     back_at = min((seconds_of(task.status.recorded_at) for task in ran if left[task.id] == inf), default=inf)
-    has_gap = watched_since - RECOVERY <= left[last.id] <= back_at
-    return back_at + (RECOVERY if has_clients else SHORT_RECOVERY) if has_gap else 0.0
+    has_gap = watched_since - RECOVERY_PERIOD <= left[last.id] <= back_at
+    return back_at + (RECOVERY_PERIOD if has_clients else SHORT_RECOVERY_PERIOD) if has_gap else 0.0
 
 
-def _left_at(snapshot: Snapshot, task: Task, has_clients: bool) -> float:
+def _stopped_serving_at(snapshot: Snapshot, task: Task, has_clients: bool) -> float:
     """About when a task stopped working for its callers. Infinite if it has not, or if it is a worker that finishes its job."""
     node = snapshot.nodes.get(task.node_id)
     if is_ended(task):

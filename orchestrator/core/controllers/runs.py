@@ -37,7 +37,7 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.controllers.planned_times import next_planned, note_run
+from orchestrator.core.controllers.planned_times import next_planned_time, record_run
 from orchestrator.core.controllers.service_view import ServiceState
 from orchestrator.core.queries.update_status import end_rollback
 from orchestrator.core.services import revisions
@@ -99,7 +99,7 @@ def skip_run(snapshot: Snapshot, service: Service, now: float) -> None:
     Does nothing if the job has a schedule, or if its last run had this spec."""
     ran = _last_revision(snapshot, service)
     if not is_scheduled(service) and (ran is None or ran.spec.task != service.spec.task):
-        _start(now, service, None, replaces=True)
+        _start_run(now, service, None, replaces=True)
         service.runs[-1].skipped = True
         service.runs[-1].ended_at.CopyFrom(timestamp(now))
 
@@ -110,7 +110,9 @@ def is_skipped(snapshot: Snapshot, service: Service) -> bool:
     A new version of a secret is no such change, because it starts no run."""
     ran = _last_revision(snapshot, service)
     return (
-        ran is not None and service.runs[-1].skipped and not revisions.replaces(ServiceRevision(spec=service.spec), ran)
+        ran is not None
+        and service.runs[-1].skipped
+        and not revisions.requires_new_tasks(ServiceRevision(spec=service.spec), ran)
     )
 
 
@@ -118,7 +120,7 @@ def _last_revision(snapshot: Snapshot, service: Service) -> ServiceRevision | No
     return snapshot.revisions.get(service.runs[-1].revision_id) if service.runs else None
 
 
-def bring_up_to_date(state: ServiceState, ended: Mapping[int, bool], keep: int) -> Runs:
+def advance_runs(state: ServiceState, ended: Mapping[int, bool], keep: int) -> Runs:
     """Marks the `ended` runs and starts at most one new run. The next round starts further ones.
 
     `ended` contains the numbers of the open runs whose tasks are done, and whether all of them completed. `keep` is the number
@@ -138,7 +140,7 @@ def bring_up_to_date(state: ServiceState, ended: Mapping[int, bool], keep: int) 
             run.ended_at.CopyFrom(timestamp(state.now))
     wake_at = None
     if is_run_requested(state):
-        _start(state.now, service, None, replaces=service.spec.schedule.concurrency != CONCURRENCY_POLICY_ALLOW)
+        _start_run(state.now, service, None, replaces=service.spec.schedule.concurrency != CONCURRENCY_POLICY_ALLOW)
     elif is_scheduled(service) and not is_isolated(state.snapshot.cluster):
         wake_at = _follow_schedule(state, service)
     if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED:  # no running task changes
@@ -160,7 +162,7 @@ def has_timed_out(state: ServiceState) -> bool:
     return last is not None and last.timed_out and last.failed and not is_run_requested(state)
 
 
-def _start(now: float, service: Service, planned: float | None, *, replaces: bool) -> None:
+def _start_run(now: float, service: Service, planned: float | None, *, replaces: bool) -> None:
     last = last_run(service)
     if replaces:
         for run in service.runs:
@@ -184,21 +186,21 @@ def _follow_schedule(state: ServiceState, service: Service) -> float | None:
         status.cron, status.time_zone = schedule.cron, schedule.time_zone
         status.decided_until.CopyFrom(timestamp(max(now, seconds_of(status.decided_until))))
         status.ClearField("ran")
-    planned = next_planned(service, seconds_of(status.decided_until))
+    planned = next_planned_time(service, seconds_of(status.decided_until))
     too_old = now - catch_up_of(schedule)
     if planned is not None and planned < too_old:
         status.missed.CopyFrom(timestamp(planned))
         status.decided_until.CopyFrom(timestamp(too_old))
-        planned = next_planned(service, too_old)
+        planned = next_planned_time(service, too_old)
     if planned is None or planned > now:
         return planned
     active = sum(not run.HasField("ended_at") for run in service.runs)
     replaces = schedule.concurrency == CONCURRENCY_POLICY_REPLACE
     if not replaces and active >= (MAX_CONCURRENT_RUNS if schedule.concurrency == CONCURRENCY_POLICY_ALLOW else 1):
         return None  # the end of a run leads to the next round
-    while replaces and (later := next_planned(service, planned)) is not None and later <= now:
+    while replaces and (later := next_planned_time(service, planned)) is not None and later <= now:
         planned = later
     status.decided_until.CopyFrom(timestamp(planned))
-    note_run(service, planned)
-    _start(state.now, service, planned, replaces=replaces)
+    record_run(service, planned)
+    _start_run(state.now, service, planned, replaces=replaces)
     return None

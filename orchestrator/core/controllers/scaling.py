@@ -20,7 +20,7 @@ from swarm.specs.scheduling.modes import MAX_REPLICAS, current_replicas, is_auto
 from swarm.specs.storage.writers import keeps_data
 from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, Task
 
-from orchestrator.core.queries.pods import pod_of_task, sidecars_of
+from orchestrator.core.queries.pods import pod_revision_of, sidecars_of
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused
 from orchestrator.core.scheduler.avoidance import would_fit_without
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
@@ -30,11 +30,11 @@ from orchestrator.stacks.states import has_outcome
 INTERVAL = 10.0  # seconds between two looks
 REQUEST_WINDOW = 30.0  # seconds; proxies count in steps of five
 TOLERANCE = 0.1
-CALM = 300.0  # seconds for which all recommendations must be lower, before a service shrinks
+SCALE_DOWN_WINDOW = 300.0  # seconds for which all recommendations must be lower, before a service shrinks
 WARM_UP = 30.0  # seconds; many programs use much CPU time when they start
 
 
-class Total(NamedTuple):
+class ExpressionValue(NamedTuple):
     """The value of a service's autoscaling expression."""
 
     expr: str
@@ -49,10 +49,10 @@ class Load:
     cpus: Mapping[str, float] = field(default_factory=dict)
     requests: Mapping[str, float] = field(default_factory=dict)  # a second; also of tasks that have stopped
     has_all_requests: bool = False  # every proxy has answered for the whole window
-    total: Total | None = None
+    total: ExpressionValue | None = None
 
 
-class Wish(NamedTuple):
+class ReplicaRecommendation(NamedTuple):
     at: float  # monotonic time
     replicas: int
     reason: str = ""
@@ -75,7 +75,7 @@ def _is_updating(service: Service) -> bool:
     return service.waiting or service.update_status.state in IN_PROGRESS
 
 
-def released_with(snapshot: Snapshot, service: Service) -> list[Service]:
+def services_in_same_rollout(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services that a release in progress for this service's stack, or an update of its pod, may change.
 
     Empty if neither is in progress."""
@@ -90,7 +90,7 @@ def make_room(snapshot: Snapshot, service: Service) -> list[Change]:
 
     Drops the replicas that fit no node, because the release would wait for them. Otherwise drops one replica if a
     waiting task needs its reservation."""
-    if not _has_grown(service) or not (released := released_with(snapshot, service)):
+    if not _has_grown(service) or not (released := services_in_same_rollout(snapshot, service)):
         return []
     tasks = [each for each in snapshot.tasks.of_service(service.id) if not each.canary and not is_ended(each)]
     wanted, changed = list(filter(is_wanted, tasks)), copy_of(service)
@@ -117,28 +117,32 @@ def _is_in_the_way(snapshot: Snapshot, tasks: Sequence[Task], other: Service) ->
     for task in snapshot.tasks.of_service(other.id):
         if not (is_wanted(task) and is_unplaceable(task)) or (task.opens_slot and _has_grown(other)):
             continue
-        spec = (pod_of_task(snapshot, task) or other).spec.task
+        spec = (pod_revision_of(snapshot, task) or other).spec.task
         if any(would_fit_without(snapshot, task, spec, snapshot.nodes[node], revision) for node, revision in places):
             return True
     return False
 
 
 def measured_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
-    return [task for task in snapshot.heard_tasks(service.id) if is_serving(task) and not task.canary]
+    return [task for task in snapshot.tasks_except_on_silent_nodes(service.id) if is_serving(task) and not task.canary]
 
 
-def wish_of(snapshot: Snapshot, service: Service, load: Load, now: float, at: float) -> Wish:
+def recommend_replicas(
+    snapshot: Snapshot, service: Service, load: Load, now: float, at: float
+) -> ReplicaRecommendation:
     """The number of replicas that the load calls for, with the reason.
 
     `now` is the wall-clock time, and `at` the monotonic one."""
     current, wishes = current_replicas(service), []
-    for needed, is_complete, reason in _needs(snapshot, service, load, now):
+    for needed, is_complete, reason in _replicas_needed_by_target(snapshot, service, load, now):
         replicas = current if abs(needed - current) <= TOLERANCE * current else math.ceil(round(needed, 6))
-        wishes.append(Wish(at, replicas if is_complete else max(replicas, current), reason))
+        wishes.append(ReplicaRecommendation(at, replicas if is_complete else max(replicas, current), reason))
     return max(wishes, key=lambda wish: wish.replicas)
 
 
-def _needs(snapshot: Snapshot, service: Service, load: Load, now: float) -> Iterator[tuple[float, bool, str]]:
+def _replicas_needed_by_target(
+    snapshot: Snapshot, service: Service, load: Load, now: float
+) -> Iterator[tuple[float, bool, str]]:
     """Yields one tuple for each autoscaling target: the tasks needed, whether all metrics are there, and the reason."""
     settings, tasks = service.spec.autoscale, measured_tasks(snapshot, service)
     if target := settings.nano_cpus / 1e9:
@@ -158,15 +162,17 @@ def _needs(snapshot: Snapshot, service: Service, load: Load, now: float) -> Iter
         yield needed, is_complete, f"its expression yields {value:g}, at a target of {settings.target:g} per task"
 
 
-def remembered(service: Service, earlier: Sequence[Wish], wish: Wish) -> list[Wish]:
+def recent_recommendations(
+    service: Service, earlier: Sequence[ReplicaRecommendation], wish: ReplicaRecommendation
+) -> list[ReplicaRecommendation]:
     """The recommendations of the last `SCALE_DOWN_WINDOW` seconds and the new one, oldest first.
 
     If there is no earlier one, the current replica count takes its place."""
-    recent = [each for each in earlier if wish.at - each.at <= CALM]
-    return [*(recent or [Wish(wish.at, current_replicas(service))]), wish]
+    recent = [each for each in earlier if wish.at - each.at <= SCALE_DOWN_WINDOW]
+    return [*(recent or [ReplicaRecommendation(wish.at, current_replicas(service))]), wish]
 
 
-def rescale(service: Service, wishes: Sequence[Wish]) -> list[Change]:
+def rescale(service: Service, wishes: Sequence[ReplicaRecommendation]) -> list[Change]:
     """The change that sets the number of replicas from the recent recommendations. Empty if the count stays."""
     current = current_replicas(service)
     chosen = min(reversed(wishes[-2:]), key=lambda wish: wish.replicas)

@@ -14,16 +14,16 @@ from swarm.specs.templates import is_for_slot
 from swarm.v1.types_pb2 import Node, Task
 
 from orchestrator.core.controllers.modes import mode_of
-from orchestrator.core.queries.node_filters import Refusals, whole_demand
+from orchestrator.core.queries.node_filters import Refusals, full_demand
 from orchestrator.core.queries.quorums import QuorumMember
-from orchestrator.core.queries.tallies import tally
-from orchestrator.core.scheduler.members import Crowds, destination_of
+from orchestrator.core.queries.tallies import tally_node
+from orchestrator.core.scheduler.members import MemberCounts, destination_of
 from orchestrator.core.scheduler.spread import avoided_nodes
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.companions import linked_services
 from orchestrator.core.volumes.copies import can_receive
 from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.slot_data import in_place_of
+from orchestrator.core.volumes.slot_data import placeholder_task
 from orchestrator.core.volumes.slots import local_volumes
 
 
@@ -34,7 +34,7 @@ class Separation(NamedTuple):
     has_volumes: bool
 
 
-def separations(
+def plan_separations(
     snapshot: Snapshot, members: Sequence[QuorumMember], movable: Sequence[QuorumMember], now: float
 ) -> Iterator[Separation]:
     """Yields the moves that spread the members of a quorum over nodes and zones, in the order in which to make them.
@@ -46,13 +46,13 @@ def separations(
     while True:
         options = []
         for number, member in enumerate(left):
-            crowds = Crowds(snapshot, places, [member.id])
+            crowds = MemberCounts(snapshot, places, [member.id])
             here = crowds.at(snapshot.nodes[member.node_id])
             failing = avoided_nodes(snapshot, snapshot.revisions[member.service.revision_id], now)
             for node in snapshot.nodes:
                 if crowds.at(node) < here and node.id not in failing and _fits(snapshot, member, node):
                     gain = tuple(new - old for new, old in zip(crowds.at(node), here, strict=True))
-                    options.append((gain, tally(snapshot, node).tasks, node.id, -number))
+                    options.append((gain, tally_node(snapshot, node).tasks, node.id, -number))
         if not options:
             return
         _, _, node_id, number = min(options)
@@ -73,7 +73,7 @@ def _can_move(snapshot: Snapshot, member: QuorumMember, peers: set[str]) -> bool
     service, volumes = member.service, _volumes(snapshot, member)
     if not member.is_healthy or not mode_of(service).may_move or partner_of(service.spec.task):
         return False
-    if any(directories_of(snapshot, in_place_of(service, member.slot))):
+    if any(directories_of(snapshot, placeholder_task(service, member.slot))):
         return False
     if not volumes:
         return all(each.read_only or not holds_data(each) for each in service.spec.task.container.mounts)
@@ -82,7 +82,7 @@ def _can_move(snapshot: Snapshot, member: QuorumMember, peers: set[str]) -> bool
 
 
 def _fits(snapshot: Snapshot, member: QuorumMember, node: Node) -> bool:
-    demand, task = whole_demand(snapshot, member.service.id, member.service.spec.task), member.serving or Task()
+    demand, task = full_demand(snapshot, member.service.id, member.service.spec.task), member.serving or Task()
     if not can_receive(node) or demand.static_refusal(node, Refusals()):
         return False
-    return demand.dynamic_refusal(tally(snapshot, node), task, Refusals()) is None
+    return demand.dynamic_refusal(tally_node(snapshot, node), task, Refusals()) is None

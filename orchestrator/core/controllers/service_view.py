@@ -39,13 +39,19 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.expectations import Expectations
 from orchestrator.core.controllers.losses import ReplacementBudget
-from orchestrator.core.queries.node_filters import whole_demand
-from orchestrator.core.queries.pods import is_held, listed_sidecars, next_sidecars, sidecars_of, whole_pod
+from orchestrator.core.queries.node_filters import full_demand
+from orchestrator.core.queries.pods import (
+    is_update_held,
+    listed_sidecars,
+    merged_pod_revision,
+    next_sidecars,
+    sidecars_of,
+)
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.singletons import may_hold_lease
 from orchestrator.core.queries.task_networks import is_ingress, needs_ingress
 from orchestrator.core.services import sole_writers
-from orchestrator.core.services.revisions import meets, only_constrains, replaces
+from orchestrator.core.services.revisions import differs_only_in_constraints, may_stay_on_node, requires_new_tasks
 from orchestrator.core.services.roles import with_role
 from orchestrator.core.services.update_defaults import default_order
 from orchestrator.core.services.upgrades import DataSettings
@@ -116,7 +122,7 @@ class ServiceState:
 
     @cached_property
     def runs_once(self) -> bool:
-        return sole_writers.runs_once(self.snapshot, self.service)
+        return sole_writers.never_overlaps_tasks(self.snapshot, self.service)
 
     @cached_property
     def watched_until(self) -> float | None:
@@ -135,11 +141,13 @@ class ServiceState:
     @cached_property
     def whole_spec(self) -> TaskSpec:
         """The task spec, with the volumes and constraints of the sidecars."""
-        return whole_pod(self.revision, (self.snapshot.revisions[each.revision_id] for each in self.sidecars)).spec.task
+        return merged_pod_revision(
+            self.revision, (self.snapshot.revisions[each.revision_id] for each in self.sidecars)
+        ).spec.task
 
     @cached_property
     def constraints(self) -> Sequence[Constraint]:
-        return whole_demand(self.snapshot, self.service.id, self.whole_spec).constraints
+        return full_demand(self.snapshot, self.service.id, self.whole_spec).constraints
 
     @cached_property
     def _host_ports(self) -> list[PortConfig]:
@@ -183,19 +191,19 @@ class ServiceState:
 
         Empty unless the next task may have to inherit an anonymous volume. The slot's own tasks are checked first,
         because their statuses show a write before the nodes' reports do."""
-        own = (each.volume.target for each in anonymous.binding(self.snapshot, self.service, key))
+        own = (each.volume.target for each in anonymous.required_by_slot(self.snapshot, self.service, key))
         path = next(own, "") or self.written_path
         return path and f"it continues with the data at {path}"
 
     def has_anonymous_data_in(self, key: SlotKey) -> bool:
-        return bool(anonymous.binding(self.snapshot, self.service, key))
+        return bool(anonymous.required_by_slot(self.snapshot, self.service, key))
 
     @cached_property
     def _has_slot_volumes(self) -> bool:
         has_namesakes = bool(self.snapshot.volumes.namesakes_of(self.service.spec.name))
         return has_slot_volumes(self.whole_spec) or has_namesakes or self.has_anonymous_data
 
-    def _moving(self, slot: int) -> dict[str, bool]:
+    def _nodes_losing_volumes(self, slot: int) -> dict[str, bool]:
         """Maps each node that a volume of the slot will leave to whether the tasks there have to stop now."""
         spec = self.whole_spec
         if not (spec.container.mounts or self.has_anonymous_data):
@@ -214,7 +222,7 @@ class ServiceState:
             return NodeCondition.OK if found is NodeCondition.DATA_MOVING or waits_for_boot else found
         return (
             NodeCondition.DATA_MOVING
-            if found in (NodeCondition.OK, NodeCondition.DRAINING) and self._is_outdated(task)
+            if found in (NodeCondition.OK, NodeCondition.DRAINING) and self._uses_outdated_volume(task)
             else found
         )
 
@@ -237,7 +245,7 @@ class ServiceState:
         is_taken = slot_key(task) in self.stopping
         return is_taken or self.is_shutting_down(task) or self.node_condition(task) is NodeCondition.DATA_MOVING
 
-    def _is_outdated(self, task: Task) -> bool:
+    def _uses_outdated_volume(self, task: Task) -> bool:
         """Whether the task uses a volume that has newer or diverged contents elsewhere."""
         revision = (
             self.revision if task.revision_id == self.revision.id else self.snapshot.revisions.get(task.revision_id)
@@ -259,7 +267,7 @@ class ServiceState:
             return NodeCondition.GONE
         if node.status.state == NODE_STATE_DOWN:
             return NodeCondition.LOST
-        moving = self._moving(slot)
+        moving = self._nodes_losing_volumes(slot)
         if node.description.shutting_down and not moving.get(node_id):
             return NodeCondition.DRAINING
         if node_id in moving:  # on a drained node the tasks keep running until their volume has a copy elsewhere
@@ -305,7 +313,7 @@ class ServiceState:
         known = self._dirty.get(revision_id)
         if known is None:
             other = self.snapshot.revisions.get(revision_id)
-            known = self._dirty[revision_id] = other is None or replaces(self.revision, other)
+            known = self._dirty[revision_id] = other is None or requires_new_tasks(self.revision, other)
         return known
 
     def has_old_spec(self, task: Task) -> bool:
@@ -318,20 +326,20 @@ class ServiceState:
             return True
         if task.revision_id not in self._constrained:
             old = self.snapshot.revisions.get(task.revision_id)
-            self._constrained[task.revision_id] = old is not None and only_constrains(self.revision, old)
+            self._constrained[task.revision_id] = old is not None and differs_only_in_constraints(self.revision, old)
         node = self.snapshot.nodes.get(task.node_id)
-        return not (self._constrained[task.revision_id] and meets(node, task, self.revision.spec.task))
+        return not (self._constrained[task.revision_id] and may_stay_on_node(node, task, self.revision.spec.task))
 
     def is_dirty(self, task: Task) -> bool:
         """Whether the task must be replaced by one of the current revision."""
         return (
             self.has_old_spec(task)
-            or self.has_old_label(task)
-            or self._ports_moved(task)
+            or self.has_old_singleton_label(task)
+            or self._has_outdated_ports(task)
             or bool(self.old_sidecars(task))
         )
 
-    def has_old_label(self, task: Task) -> bool:
+    def has_old_singleton_label(self, task: Task) -> bool:
         """Whether the service has become a singleton since the task was created, or has ceased to be one.
 
         Always False for a job's task, which continues."""
@@ -349,10 +357,12 @@ class ServiceState:
         listed, revisions = listed_sidecars(self.snapshot, task), self.snapshot.revisions
         changed = (each for each in self.sidecars if each.id in listed and listed[each.id].id != each.revision_id)
         return [
-            each.id for each in changed if not is_held(each) and replaces(revisions[each.revision_id], listed[each.id])
+            each.id
+            for each in changed
+            if not is_update_held(each) and requires_new_tasks(revisions[each.revision_id], listed[each.id])
         ]
 
-    def _ports_moved(self, task: Task) -> bool:
+    def _has_outdated_ports(self, task: Task) -> bool:
         """Whether ports or routes changed so that this task has the wrong host ports or no ingress address."""
         wanted, has_ports = self._host_ports, task.host_ports
         if not (wanted or has_ports or self._ingress_id) or task.status.state < TASK_STATE_PENDING:

@@ -7,22 +7,22 @@ from swarm.v1.types_pb2 import TASK_STATE_RUNNING, Service, Task
 
 from orchestrator.core.controllers.agenda import Agenda
 from orchestrator.core.controllers.canaries import reconcile_canary
-from orchestrator.core.controllers.dependencies import HOOK_POLL, follows_workloads, unmet_dependency
+from orchestrator.core.controllers.dependencies import HOOK_POLL, is_post_hook, unmet_dependency
 from orchestrator.core.controllers.losses import ReplacementBudget
 from orchestrator.core.controllers.modes import mode_of
-from orchestrator.core.controllers.modes.stopped import shorten_grace, starts_at, with_stopped
-from orchestrator.core.controllers.one_offs import abandoned_at
+from orchestrator.core.controllers.modes.stopped import restore_stop_expires_at, shorten_grace, with_stopped
+from orchestrator.core.controllers.one_offs import one_off_removal_time
 from orchestrator.core.controllers.pace import HandoverLimiter
-from orchestrator.core.controllers.pods.tasks import reconcile_sidecar, update_lists
-from orchestrator.core.controllers.pods.updates import update_statuses
+from orchestrator.core.controllers.pods.tasks import reconcile_sidecar, update_sidecar_lists
+from orchestrator.core.controllers.pods.updates import update_sidecar_statuses
 from orchestrator.core.controllers.reaper import reap_service
 from orchestrator.core.controllers.service_view import ServiceView, Slot
 from orchestrator.core.controllers.slots import reconcile_slot
 from orchestrator.core.controllers.updates import UpdateDecision, reconcile_update
 from orchestrator.core.queries.pods import main_of
-from orchestrator.core.services.update_defaults import is_hurrying
+from orchestrator.core.services.update_defaults import is_urgent_rollback
 from orchestrator.core.store import Create, Decision, Snapshot, Update, copy_of, earliest
-from orchestrator.core.volumes.anonymous import mark_interchangeable, pass_over
+from orchestrator.core.volumes.anonymous import mark_abandoned_successors, mark_interchangeable
 
 
 def reconcile_service(
@@ -44,7 +44,7 @@ def reconcile_service(
     reaped = reap_service(snapshot, service_id, keys)
     if revision is None:
         return reaped
-    if (remove_at := abandoned_at(snapshot, service)) is not None and remove_at <= now:
+    if (remove_at := one_off_removal_time(snapshot, service)) is not None and remove_at <= now:
         removed = copy_of(service)
         removed.removing = True
         return Decision((Update(removed),))
@@ -53,15 +53,15 @@ def reconcile_service(
     return Decision(decision.changes + reaped.changes, earliest([decision.wake_at, remove_at]))
 
 
-def _has_waited(view: ServiceView, service: Service) -> bool:
+def _has_finished_waiting(view: ServiceView, service: Service) -> bool:
     return service.waiting and not service.stopped and unmet_dependency(view.snapshot, service, view.now) is None
 
 
 def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
     service, slots = view.service, view.slots(view.keys)
-    if (at := starts_at(service)) is not None and at <= view.now:
+    if (at := restore_stop_expires_at(service)) is not None and at <= view.now:
         return Decision((Update(with_stopped(service, False)),))
-    if _has_waited(view, service):
+    if _has_finished_waiting(view, service):
         released = copy_of(service)
         released.waiting = False
         return Decision((Update(released),))  # the next round deploys the service
@@ -81,7 +81,7 @@ def _drop_connections(service: Service, slots: list[Slot]) -> list[Update]:
     connections.
 
     A rollback is urgent if most requests fail. The callers of these tasks would otherwise keep failing."""
-    leaving = (task for slot in slots for task in slot.leaving) if is_hurrying(service) else ()
+    leaving = (task for slot in slots for task in slot.leaving) if is_urgent_rollback(service) else ()
     tasks = [
         copy_of(task) for task in leaving if task.revision_id != service.revision_id and not task.drops_connections
     ]
@@ -111,9 +111,9 @@ def _pass_on_project_paths(service: Service, slots: list[Slot]) -> list[Update]:
 def _reconcile_pod(view: ServiceView, slots: list[Slot], agenda: Agenda) -> Decision:
     if (main := main_of(view.snapshot, view.service.id)) is not None:
         return reconcile_sidecar(view, main)
-    if any(_has_waited(view, sidecar) for sidecar in view.sidecars):
+    if any(_has_finished_waiting(view, sidecar) for sidecar in view.sidecars):
         return Decision()  # this round releases the sidecar, and the next one deploys the whole pod
-    if corrections := (*update_lists(view, slots), *update_statuses(view, slots)):
+    if corrections := (*update_sidecar_lists(view, slots), *update_sidecar_statuses(view, slots)):
         agenda.reopen(slots)
         return Decision(corrections)  # all else depends on them
     return _reconcile_slots(view, slots, agenda)
@@ -124,7 +124,7 @@ def _reconcile_slots(view: ServiceView, slots: list[Slot], agenda: Agenda) -> De
     if service.waiting and not service.stopped:
         replicas = [slot for slot in slots if slot.current and not slot.is_canary]
         changes, stay, wake_at = mode.hold(view, replicas)
-        if follows_workloads(service):
+        if is_post_hook(service):
             wake_at = earliest([wake_at, view.now + HOOK_POLL])
         update = UpdateDecision()
     else:
@@ -141,7 +141,7 @@ def _reconcile_slots(view: ServiceView, slots: list[Slot], agenda: Agenda) -> De
     wakes: list[float | None] = [wake_at, update.wake_at, canary.wake_at]
     limiter = HandoverLimiter(view, stay)
     for slot in stay:
-        changes += pass_over(slot.tasks)
+        changes += mark_abandoned_successors(slot.tasks)
         if slot.key not in update.begun:
             decision = reconcile_slot(view, slot, limiter)
             changes += decision.changes

@@ -28,24 +28,26 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.traffic_pb2 import ServiceTraffic, Traffic
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.core.controllers.error_rates import ENOUGH, MIN_ERRORS, MIN_INCREASE, Rate
-from orchestrator.core.controllers.recovery import RECOVERY, recovered_at
+from orchestrator.core.controllers.error_rates import ENOUGH_REQUESTS, MIN_ERRORS, MIN_INCREASE, ErrorRate
+from orchestrator.core.controllers.recovery import RECOVERY_PERIOD, recovered_at
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.queries.quorums import forms_quorum
-from orchestrator.core.queries.roles import may_take_blame
-from orchestrator.core.queries.stacks import services_beside
+from orchestrator.core.queries.roles import may_fail_with_stack
+from orchestrator.core.queries.stacks import services_in_same_stack
 from orchestrator.core.services.site_watch import MAX_EXTENSION, watch_ends_at, watch_of
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.states import is_live, is_serving
 
 RECENT, SUSTAINED = 2.0, 6.0  # seconds
-JUDGED = RECOVERY  # seconds whose errors are compared with the baseline; none of them is from before a recovery
-WINDOWS = (RECENT, 2 * RECENT, SUSTAINED, JUDGED)
+JUDGED_WINDOW = (
+    RECOVERY_PERIOD  # seconds whose errors are compared with the baseline; none of them is from before a recovery
+)
+WINDOWS = (RECENT, 2 * RECENT, SUSTAINED, JUDGED_WINDOW)
 
 type SiteTraffic = Mapping[float, Traffic]  # the responses of the last seconds, by the number of these seconds
 
 
-def may_need_look(service: Service) -> bool:
+def may_need_traffic_check(service: Service) -> bool:
     """Whether the service has an update or rollback that its stack's 5xx rates may affect.
 
     This quick test reads only the service. It is true for each service for which `traffic_windows_for` returns any
@@ -58,19 +60,19 @@ def may_need_look(service: Service) -> bool:
 
 def sites_of(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services with routes whose requests may depend on this service: those in its stack, or the service itself."""
-    return [each for each in services_beside(snapshot, service) if each.spec.routes]
+    return [each for each in services_in_same_stack(snapshot, service) if each.spec.routes]
 
 
-def windows_for(snapshot: Snapshot, service: Service) -> Sequence[float]:
+def traffic_windows_for(snapshot: Snapshot, service: Service) -> Sequence[float]:
     """The lengths, in seconds, of the traffic windows that `judge_by_site` needs. Empty if there is nothing to
     decide."""
-    if not may_need_look(service) or not sites_of(snapshot, service):
+    if not may_need_traffic_check(service) or not sites_of(snapshot, service):
         return ()
     if (watch := watch_of(service)) is not None:
         return () if watch.HasField("verdict") or service.waiting else WINDOWS
     if _needs_baseline(snapshot, service):
         return (*WINDOWS, MAX_WINDOW)
-    return WINDOWS if _may_hurry(snapshot, service) else ()
+    return WINDOWS if _may_hurry_rollback(snapshot, service) else ()
 
 
 def judge_by_site(snapshot: Snapshot, service: Service, traffic: SiteTraffic, now: float) -> Service | None:
@@ -78,7 +80,7 @@ def judge_by_site(snapshot: Snapshot, service: Service, traffic: SiteTraffic, no
 
     Returns a copy of the service that has a baseline, a verdict, or a rollback marked as urgent. None if nothing
     changes. `snapshot` may be newer than `traffic`. `now` is the wall-clock time."""
-    windows = windows_for(snapshot, service)
+    windows = traffic_windows_for(snapshot, service)
     if not windows or not all(window in traffic for window in windows):
         return None
     changed = copy_of(service)
@@ -97,8 +99,8 @@ def _responses(traffic: SiteTraffic, window: float, site_id: str) -> ServiceTraf
     return traffic[window].services.get(site_id) or ServiceTraffic()
 
 
-def _rate(traffic: SiteTraffic, window: float, site_id: str) -> Rate:
-    return Rate.of(*_responses(traffic, window, site_id).routes.values())
+def _rate(traffic: SiteTraffic, window: float, site_id: str) -> ErrorRate:
+    return ErrorRate.of(*_responses(traffic, window, site_id).routes.values())
 
 
 # ------------------------------------------------------------------------------------------------------------ baselines
@@ -124,15 +126,17 @@ def _watched_sites(snapshot: Snapshot, service: Service) -> list[Service]:
 
     If nothing else in the stack changes, the service's own domains are left to `judging`. That module compares the new
     tasks with the old ones, so it can tell a bad version from an outage that hits both."""
-    is_alone = not any(_changes_with(snapshot, other, service) for other in services_beside(snapshot, service))
+    is_alone = not any(_changes_with(snapshot, other, service) for other in services_in_same_stack(snapshot, service))
     return [site for site in sites_of(snapshot, service) if site.id != service.id or not is_alone]
 
 
 def _changes_with(snapshot: Snapshot, other: Service, service: Service) -> bool:
-    return other.id != service.id and (_is_changing(snapshot, other) or _has_run_for(snapshot, other, service))
+    return other.id != service.id and (
+        _is_changing(snapshot, other) or _has_job_run_since_change(snapshot, other, service)
+    )
 
 
-def _has_run_for(snapshot: Snapshot, job: Service, service: Service) -> bool:
+def _has_job_run_since_change(snapshot: Snapshot, job: Service, service: Service) -> bool:
     """Whether a job without a schedule, such as a migration, has begun a run since the service was changed."""
     changed_at = seconds_of(snapshot.revisions[service.revision_id].meta.created_at)
     return not job.spec.HasField("schedule") and any(seconds_of(run.started_at) >= changed_at for run in job.runs)
@@ -146,11 +150,11 @@ def _find_baselines(
     If a site fails now and then, its baseline is the worse of its recent and long-term rates. Errors of an earlier bad
     version are left out."""
     clean_for = now - _last_bad_version_at(snapshot, service)
-    windows = [window for window in (JUDGED, MAX_WINDOW) if window <= clean_for] or [SUSTAINED]
+    windows = [window for window in (JUDGED_WINDOW, MAX_WINDOW) if window <= clean_for] or [SUSTAINED]
     for site in _watched_sites(snapshot, service):
         lately, usual = (_rate(traffic, window, site.id) for window in (windows[0], windows[-1]))
         current = (_rate(traffic, window, site.id) for window in (RECENT, SUSTAINED))
-        standard = usual.share if clean_for >= JUDGED else 0.0
+        standard = usual.share if clean_for >= JUDGED_WINDOW else 0.0
         has_outage = any(rate.errors > 1 and rate.share >= standard + MIN_INCREASE for rate in current)
         if usual.requests >= MIN_ERRORS and not has_outage:
             worse = lately if lately.errors >= MIN_ERRORS and lately.share > usual.share else usual
@@ -162,7 +166,7 @@ def _last_bad_version_at(snapshot: Snapshot, service: Service) -> float:
 
     A revision is bad if it was replaced before it had been deployed successfully."""
     stops = [0.0]
-    for each in services_beside(snapshot, service):
+    for each in services_in_same_stack(snapshot, service):
         for revision in snapshot.revisions.of_service(each.id) if each.served_revisions else ():
             if revision.id != each.revision_id and revision.number not in each.served_revisions:
                 stops += (seconds_of(task.status.recorded_at) for task in snapshot.tasks.of_revision(revision.id))
@@ -181,40 +185,42 @@ def _find_verdict(
     for baseline in watch.baselines:
         if (site := snapshot.services.get(baseline.service_id)) is None:
             continue
-        usual, rates = Rate(baseline.errors, baseline.requests), _counted_rates(snapshot, service, site, traffic)
-        has_recovered = rates[RECENT].requests >= ENOUGH and not rates[RECENT].exceeds(usual)
+        usual, rates = ErrorRate(baseline.errors, baseline.requests), _counted_rates(snapshot, service, site, traffic)
+        has_recovered = rates[RECENT].requests >= ENOUGH_REQUESTS and not rates[RECENT].exceeds(usual)
         is_suspect |= rates[SUSTAINED].exceeds(usual) and not has_recovered
-        if rates[JUDGED].is_clearly_above(usual) and _is_sustained(rates, usual):
-            failure = f"5xx responses of {site.spec.name}: {rates[JUDGED]} during the update, {usual} before"
-    counts_from = recovered_at(snapshot, services_beside(snapshot, service), seconds_of(watch.began_at))
-    if failure and now >= counts_from and _may_be_cause(snapshot, service):
+        if rates[JUDGED_WINDOW].is_clearly_above(usual) and _is_sustained(rates, usual):
+            failure = f"5xx responses of {site.spec.name}: {rates[JUDGED_WINDOW]} during the update, {usual} before"
+    counts_from = recovered_at(snapshot, services_in_same_stack(snapshot, service), seconds_of(watch.began_at))
+    if failure and now >= counts_from and _may_have_caused_errors(snapshot, service):
         return types.Verdict(failure=failure)
     extension = MAX_EXTENSION if is_suspect and counts_from < inf else 0.0
     return types.Verdict() if now >= watch_ends_at(service) + extension else None
 
 
-def _counted_rates(snapshot: Snapshot, service: Service, site: Service, traffic: SiteTraffic) -> dict[float, Rate]:
+def _counted_rates(snapshot: Snapshot, service: Service, site: Service, traffic: SiteTraffic) -> dict[float, ErrorRate]:
     """The 5xx rate of `site` in each time window, by the window's length in seconds.
 
     A migration may break the old version, and no rollback undoes it. So after a job, the site's old tasks do not count."""
-    follows_job = any(_has_run_for(snapshot, job, service) for job in services_beside(snapshot, service))
+    follows_job = any(
+        _has_job_run_since_change(snapshot, job, service) for job in services_in_same_stack(snapshot, service)
+    )
     rates = {}
     for window in WINDOWS:
         by_revision = _responses(traffic, window, site.id).revisions
         old = (part for id_, part in by_revision.items() if follows_job and id_ != site.revision_id)
-        rates[window] = _rate(traffic, window, site.id).without(Rate.of(*old))
+        rates[window] = _rate(traffic, window, site.id).without(ErrorRate.of(*old))
     return rates
 
 
-def _is_sustained(rates: Mapping[float, Rate], usual: Rate) -> bool:
+def _is_sustained(rates: Mapping[float, ErrorRate], usual: ErrorRate) -> bool:
     """Whether the error rate exceeds `usual` in each part of the last SUSTAINED seconds. One part may have no
     requests."""
-    totals = [Rate(0, 0), *(rates[window] for window in WINDOWS if window <= SUSTAINED)]
+    totals = [ErrorRate(0, 0), *(rates[window] for window in WINDOWS if window <= SUSTAINED)]
     parts = [part for shorter, longer in pairwise(totals) if (part := longer.without(shorter)).requests]
     return len(parts) > 1 and all(part.exceeds(usual) for part in parts)
 
 
-def _may_be_cause(snapshot: Snapshot, service: Service) -> bool:
+def _may_have_caused_errors(snapshot: Snapshot, service: Service) -> bool:
     """Whether the update may have caused the errors: one of its new tasks must be serving.
 
     A database may be unable to roll back, so its update is blamed only if all changing services are databases."""
@@ -222,14 +228,14 @@ def _may_be_cause(snapshot: Snapshot, service: Service) -> bool:
     tasks = snapshot.tasks.of_service(service.id)
     if not any(is_serving(task) and seconds_of(task.meta.created_at) >= began for task in tasks):
         return False
-    others = (each for each in services_beside(snapshot, service) if watch_of(each) and not each.waiting)
-    return may_take_blame(snapshot, service, others)
+    others = (each for each in services_in_same_stack(snapshot, service) if watch_of(each) and not each.waiting)
+    return may_fail_with_stack(snapshot, service, others)
 
 
 # ------------------------------------------------------------------------------------------------------------ rollbacks
 
 
-def _may_hurry(snapshot: Snapshot, service: Service) -> bool:
+def _may_hurry_rollback(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service's rollback may be marked as urgent, because it returns to a revision that has worked before.
 
     A quorum's rollback never is, because its members need time to catch up."""
@@ -242,10 +248,10 @@ def _may_hurry(snapshot: Snapshot, service: Service) -> bool:
 def _most_requests_fail(snapshot: Snapshot, service: Service, traffic: SiteTraffic) -> bool:
     """Whether most recent requests get a 5xx response, on all domains of the stack together or on the service's own."""
 
-    def summed(window: float, sites: Sequence[Service]) -> Rate:
-        return Rate.of(*(part for site in sites for part in _responses(traffic, window, site.id).routes.values()))
+    def summed(window: float, sites: Sequence[Service]) -> ErrorRate:
+        return ErrorRate.of(*(part for site in sites for part in _responses(traffic, window, site.id).routes.values()))
 
     return any(
-        summed(JUDGED, sites).errors >= MIN_ERRORS and summed(SUSTAINED, sites).share > 1 / 2
+        summed(JUDGED_WINDOW, sites).errors >= MIN_ERRORS and summed(SUSTAINED, sites).share > 1 / 2
         for sites in (sites_of(snapshot, service), [service])
     )

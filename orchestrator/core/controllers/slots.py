@@ -41,20 +41,20 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.outages import (
-    dropped_at,
-    is_bound,
-    is_only_suspected,
-    outlasts_outage,
-    replaced_at,
+    is_stateless_on_silent_node,
+    is_tied_to_node,
+    replacement_due_at,
     serves_while_unfit,
+    stays_wanted_in_outage,
+    successor_dropped_at,
 )
 from orchestrator.core.controllers.overlaps import delays_replacement, delays_update, must_wait_for
-from orchestrator.core.controllers.pace import HandoverLimiter, gets_verdict, outlived_at
+from orchestrator.core.controllers.pace import HandoverLimiter, gets_verdict, monitor_period_ends_at
 from orchestrator.core.controllers.pods.tasks import has_prepared_sidecars
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceView, Slot, stop
-from orchestrator.core.queries.restarts import backoff, exited_by_itself, failures_up_to, restart_at
+from orchestrator.core.queries.restarts import backoff, exited_by_itself, failures_in_a_row, restart_at
 from orchestrator.core.queries.update_status import is_paused
-from orchestrator.core.services.update_defaults import config_of, must_stop_first
+from orchestrator.core.services.update_defaults import active_update_config, must_stop_first
 from orchestrator.core.store import Change, Create, Decision, Remove, SetDesiredState, earliest, kinds
 from orchestrator.core.store.states import (
     has_run,
@@ -89,18 +89,18 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
     """Restarts exited tasks, continues replacements, and replaces tasks on lost or drained nodes.
 
     It does not begin updates: `reconcile_update` decides about these for the whole service."""
-    if not slot.current or is_quiet(view, slot):
+    if not slot.current or needs_no_action(view, slot):
         return _NOTHING
     plan = _Plan()
-    if slot.older and (at := dropped_at(view, slot.newest, slot.older[-1])) is not None:
+    if slot.older and (at := successor_dropped_at(view, slot.newest, slot.older[-1])) is not None:
         dropped = stop(slot.newest) if slot.newest.node_id else Remove(kinds.TASK, slot.newest.id)
         return Decision((dropped,)) if at <= view.now else Decision(wake_at=at)
-    if _is_abandoned(view, slot):
+    if _must_drop_new_task(view, slot):
         return Decision((stop(slot.newest),))
-    if _is_judged_bad(view, slot.newest) and (revision_id := _serving_old_revision(view)):
-        successor = view.new_task(slot.key, revision_id=revision_id, desired=_immediate_state(view, slot))
+    if _has_paused_update_by_errors(view, slot.newest) and (revision_id := _serving_old_revision(view)):
+        successor = view.new_task(slot.key, revision_id=revision_id, desired=_desired_state_of_replacement(view, slot))
         return Decision((*map(stop, slot.current), successor))
-    newest, older = slot.newest, list(_still_useful(view, slot, plan))
+    newest, older = slot.newest, list(_keep_useful_older_tasks(view, slot, plan))
     keeper = next((task for task in reversed(older) if not view.is_dirty(task)), None)
     if keeper is not None and view.is_dirty(newest):
         # The update was reverted during the replacement, so the old task has the wanted spec again.
@@ -115,29 +115,29 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
     elif condition in (NodeCondition.LOST, NodeCondition.GONE):
         _replace_lost(view, slot, newest, older, plan)
     elif condition is NodeCondition.DATA_MOVING:
-        plan.changes += [stop(newest), _successor(view, slot, newest, older, newest.consecutive_failures)]
+        plan.changes += [stop(newest), _create_successor(view, slot, newest, older, newest.consecutive_failures)]
     elif condition is NodeCondition.DRAINING:
         _replace_draining(view, slot, newest, older, plan)
     else:
-        _take_over(view, slot, older, plan, limiter)
+        _advance_takeover(view, slot, older, plan, limiter)
     return plan.decision()
 
 
-def _take_over(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:
+def _advance_takeover(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:
     """Takes the next step towards making the newest task the slot's only one. Its node must be up and not draining."""
     newest = slot.newest
     if _would_lose_data(view, slot, older):
-        plan.changes += [stop(newest)] if older else [stop(newest), _successor(view, slot, newest, older, 0)]
+        plan.changes += [stop(newest)] if older else [stop(newest), _create_successor(view, slot, newest, older, 0)]
     elif older:
         _hand_over(view, newest, older, plan, limiter)
     elif newest.desired_state == TASK_STATE_READY and newest.node_id and any(map(view.awaits_node_of, slot.leaving)):
         # Only a task without a node can show why it waits.
-        plan.changes += _replace_successor(view, slot, _revision_for(view, newest))
+        plan.changes += _replace_successor(view, slot, _revision_for_successor(view, newest))
     elif newest.desired_state == TASK_STATE_READY and not slot.leaving and not plan.changes:
         plan.changes.append(SetDesiredState(newest.id, TASK_STATE_RUNNING))
 
 
-def is_quiet(view: ServiceView, slot: Slot) -> bool:
+def needs_no_action(view: ServiceView, slot: Slot) -> bool:
     """Whether the slot has a single task that needs no restart or replacement. This quick check covers nearly all
     slots."""
     newest = slot.newest
@@ -146,14 +146,14 @@ def is_quiet(view: ServiceView, slot: Slot) -> bool:
         and newest.desired_state == TASK_STATE_RUNNING
         and view.node_condition(newest) is NodeCondition.OK
         and (not is_ended(newest) or restart_at(newest, slot.tasks, view.policy_of(newest)) is None)
-        and not _is_judged_bad(view, newest)
+        and not _has_paused_update_by_errors(view, newest)
     )
 
 
-def _still_useful(view: ServiceView, slot: Slot, plan: _Plan) -> Iterator[Task]:
+def _keep_useful_older_tasks(view: ServiceView, slot: Slot, plan: _Plan) -> Iterator[Task]:
     """Yields the older tasks that can keep serving until the newest is ready. Stops the others."""
     for task in slot.older:
-        if outlasts_outage(view, task, slot.newest):
+        if stays_wanted_in_outage(view, task, slot.newest):
             yield task
         elif (
             is_ended(task)
@@ -175,7 +175,7 @@ def _would_lose_data(view: ServiceView, slot: Slot, older: list[Task]) -> bool:
     return is_apart or (is_placed and anonymous.misses_data(view.snapshot, newest, view.now))
 
 
-def _is_abandoned(view: ServiceView, slot: Slot) -> bool:
+def _must_drop_new_task(view: ServiceView, slot: Slot) -> bool:
     """Whether the slot's new task must stop and the old one stay, because the update paused before the new one
     worked."""
     if not slot.older or not is_paused(view.service) or view.is_dirty(slot.newest) or not view.is_dirty(slot.older[-1]):
@@ -185,7 +185,7 @@ def _is_abandoned(view: ServiceView, slot: Slot) -> bool:
     return newest.desired_state == TASK_STATE_READY or not is_healthy(newest) or not has_passed
 
 
-def _is_judged_bad(view: ServiceView, task: Task) -> bool:
+def _has_paused_update_by_errors(view: ServiceView, task: Task) -> bool:
     """Whether the task's 5xx responses have paused the update.
 
     False for a canary's task, because a paused canary gets no share of the requests anyway."""
@@ -211,20 +211,20 @@ def _restart(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, limi
         and not newest.status.HasField("running_since")
     ):
         # The old task still runs and its replacement never started, so keep retrying whatever the restart policy says.
-        at = seconds_of(newest.status.recorded_at) + backoff(failures_up_to(newest))
+        at = seconds_of(newest.status.recorded_at) + backoff(failures_in_a_row(newest))
     if at is None:
         return
     if at > view.now:
         plan.wakes.append(at)
         return
-    failures = failures_up_to(newest) if exited_by_itself(newest) else 0
-    successor = _successor(view, slot, newest, older, failures)
+    failures = failures_in_a_row(newest) if exited_by_itself(newest) else 0
+    successor = _create_successor(view, slot, newest, older, failures)
     assert isinstance(successor.object, Task)
-    successor.object.pod_id = _continued_pod(view, newest)
+    successor.object.pod_id = _inherited_pod_id(view, newest)
     plan.changes += [stop(newest), successor]
 
 
-def _continued_pod(view: ServiceView, exited: Task) -> str:
+def _inherited_pod_id(view: ServiceView, exited: Task) -> str:
     """The `Task.pod_id` for the successor of an exited task, so that it keeps the pod's shared volumes.
 
     Empty if nothing is shared, and for a job, because each attempt of a job starts with empty volumes."""
@@ -236,27 +236,35 @@ def _continued_pod(view: ServiceView, exited: Task) -> str:
 
 
 def _replace_lost(view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _Plan) -> None:
-    if (at := replaced_at(view, newest)) > view.now:
+    if (at := replacement_due_at(view, newest)) > view.now:
         plan.wakes.append(at)
     elif not view.budget.take():
         plan.wakes.append(view.budget.next_at())
-    elif not older and view.node_condition(newest) is NodeCondition.LOST and is_bound(view, newest):
-        plan.changes += _prepared(view, slot, _revision_for(view, newest), UPDATE_ORDER_STOP_FIRST)
-    elif not older and is_only_suspected(view, newest):
-        plan.changes += _prepared(view, slot, _revision_for(view, newest), UPDATE_ORDER_START_FIRST)
+    elif not older and view.node_condition(newest) is NodeCondition.LOST and is_tied_to_node(view, newest):
+        plan.changes += _create_successor_beside_old(
+            view, slot, _revision_for_successor(view, newest), UPDATE_ORDER_STOP_FIRST
+        )
+    elif not older and is_stateless_on_silent_node(view, newest):
+        plan.changes += _create_successor_beside_old(
+            view, slot, _revision_for_successor(view, newest), UPDATE_ORDER_START_FIRST
+        )
     elif not older and serves_while_unfit(view, newest):
-        plan.changes += _prepared(view, slot, _revision_for(view, newest), _drain_order(view, newest))
+        plan.changes += _create_successor_beside_old(
+            view, slot, _revision_for_successor(view, newest), _drain_order(view, newest)
+        )
     else:
-        plan.changes += [stop(newest), _successor(view, slot, newest, older, newest.consecutive_failures)]
+        plan.changes += [stop(newest), _create_successor(view, slot, newest, older, newest.consecutive_failures)]
 
 
 def _replace_draining(view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _Plan) -> None:
     if older:
-        plan.changes += _replace_successor(view, slot, _revision_for(view, newest))
+        plan.changes += _replace_successor(view, slot, _revision_for_successor(view, newest))
     elif newest.status.state < TASK_STATE_RUNNING:
-        plan.changes += [stop(newest), _successor(view, slot, newest, older, newest.consecutive_failures)]
+        plan.changes += [stop(newest), _create_successor(view, slot, newest, older, newest.consecutive_failures)]
     else:
-        plan.changes += _prepared(view, slot, _revision_for(view, newest), _drain_order(view, newest))
+        plan.changes += _create_successor_beside_old(
+            view, slot, _revision_for_successor(view, newest), _drain_order(view, newest)
+        )
 
 
 def _drain_order(view: ServiceView, task: Task) -> UpdateOrder.ValueType:
@@ -264,7 +272,7 @@ def _drain_order(view: ServiceView, task: Task) -> UpdateOrder.ValueType:
 
     This is the service's order. If it names none and the host shuts down, the successor starts first, so that a single replica
     keeps serving. But two tasks of a slot must not write to the same files, or do the work of a job twice."""
-    order = config_of(view.service).order or view.default_order
+    order = active_update_config(view.service).order or view.default_order
     if order or not view.is_shutting_down(task) or is_job(view.service.spec):
         return order
     mounts = (view.snapshot.revisions.get(task.revision_id) or view.revision).spec.task.container.mounts
@@ -315,18 +323,20 @@ def _can_take_over(view: ServiceView, newest: Task, older: list[Task], plan: _Pl
         return False
     if not is_healthy(newest):
         return False
-    at = max(outlived_at(view.service, newest), view.watched_until or 0.0)
+    at = max(monitor_period_ends_at(view.service, newest), view.watched_until or 0.0)
     plan.wakes.append(at if at > view.now else None)
     return at <= view.now
 
 
-def _successor(view: ServiceView, slot: Slot, old: Task, older: list[Task], failures: int) -> Create:
+def _create_successor(view: ServiceView, slot: Slot, old: Task, older: list[Task], failures: int) -> Create:
     """Creates the task that replaces `old`, which is marked for shutdown."""
-    desired = _retry_state(view, slot, old) if older else _immediate_state(view, slot)
-    return view.new_task(slot.key, revision_id=_revision_for(view, old), desired=desired, consecutive_failures=failures)
+    desired = _desired_state_of_retry(view, slot, old) if older else _desired_state_of_replacement(view, slot)
+    return view.new_task(
+        slot.key, revision_id=_revision_for_successor(view, old), desired=desired, consecutive_failures=failures
+    )
 
 
-def _immediate_state(view: ServiceView, slot: Slot) -> TaskState.ValueType:
+def _desired_state_of_replacement(view: ServiceView, slot: Slot) -> TaskState.ValueType:
     """The desired state of a successor if all current tasks of the slot are marked for shutdown."""
     stopping = [*slot.leaving, *(task for task in slot.current if _may_run(view, task))]
     return TASK_STATE_READY if must_wait_for(view, slot, stopping) else TASK_STATE_RUNNING
@@ -336,7 +346,9 @@ def _may_run(view: ServiceView, task: Task) -> bool:
     return is_live(task) and task.status.state >= TASK_STATE_ASSIGNED and not view.is_released(task)
 
 
-def _prepared(view: ServiceView, slot: Slot, revision_id: str, order: UpdateOrder.ValueType) -> list[Change]:
+def _create_successor_beside_old(
+    view: ServiceView, slot: Slot, revision_id: str, order: UpdateOrder.ValueType
+) -> list[Change]:
     """Creates a successor while the old task keeps serving.
 
     The successor starts at once if the order is start-first and two tasks may run together; otherwise it waits in
@@ -361,12 +373,12 @@ def _replace_successor(view: ServiceView, slot: Slot, revision_id: str) -> list[
     if newest.desired_state == TASK_STATE_READY:
         return [
             stop(newest),
-            view.new_task(slot.key, revision_id=revision_id, desired=_retry_state(view, slot, newest)),
+            view.new_task(slot.key, revision_id=revision_id, desired=_desired_state_of_retry(view, slot, newest)),
         ]
     return [stop(newest)]  # it may run already, so the next successor may have to wait until it has stopped
 
 
-def _retry_state(view: ServiceView, slot: Slot, successor: Task) -> TaskState.ValueType:
+def _desired_state_of_retry(view: ServiceView, slot: Slot, successor: Task) -> TaskState.ValueType:
     """The desired state of the task that replaces a failed or outdated `successor`.
 
     It is RUNNING with the order start-first, even if the last attempt found no room for both tasks."""
@@ -380,15 +392,15 @@ def begin_update(view: ServiceView, slot: Slot, order: UpdateOrder.ValueType) ->
     newest = slot.newest
     if slot.older and newest.desired_state == TASK_STATE_RUNNING and newest.status.state < TASK_STATE_ASSIGNED:
         # In one step, or a drain that waits would create a successor with the old spec again and again.
-        return [stop(newest), *_prepared(view, slot, "", order)]
+        return [stop(newest), *_create_successor_beside_old(view, slot, "", order)]
     if slot.older:  # the previous update has not finished in this slot
         return _replace_successor(view, slot, "")
     if is_ended(newest) or newest.status.state < TASK_STATE_ASSIGNED:
-        return [stop(newest), view.new_task(slot.key, desired=_immediate_state(view, slot))]
-    return _prepared(view, slot, "", order)
+        return [stop(newest), view.new_task(slot.key, desired=_desired_state_of_replacement(view, slot))]
+    return _create_successor_beside_old(view, slot, "", order)
 
 
-def _revision_for(view: ServiceView, old: Task) -> str:
+def _revision_for_successor(view: ServiceView, old: Task) -> str:
     """The id of the revision for the task that replaces `old`. Empty means the service's current revision.
 
     The replacement keeps an old spec, so that restarts do not spread a paused update. A job's tasks always get the

@@ -25,11 +25,11 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.controllers.modes.global_mode import kept_nodes
+from orchestrator.core.controllers.modes.global_mode import nodes_keeping_old_tasks
 from orchestrator.core.queries.singletons import awaited_predecessor
-from orchestrator.core.queries.stopping_tasks import describe_deadline, is_finishing, is_still_stopping
+from orchestrator.core.queries.stopping_tasks import describe_deadline, is_slow_to_stop, is_still_stopping
 from orchestrator.core.queries.update_status import is_paused
-from orchestrator.core.services.update_defaults import awaited_period
+from orchestrator.core.services.update_defaults import seconds_before_replacing
 from orchestrator.core.services.watching import WATCH_PERIOD, watched_until
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_ended, is_wanted
@@ -47,10 +47,18 @@ def stall_reason(snapshot: Snapshot, service: Service, now: float) -> str:
         return ""
     for _, tasks in sorted(snapshot.tasks.slots(service.id), key=lambda slot: (slot[1][0].slot, slot[1][0].node_id)):
         newest = next((task for task in reversed(tasks) if is_wanted(task)), None)
-        reason = "" if newest is None or is_of_earlier_run(service, newest) else _reason(snapshot, newest, tasks, now)
+        reason = (
+            ""
+            if newest is None or is_of_earlier_run(service, newest)
+            else _why_not_running(snapshot, newest, tasks, now)
+        )
         if newest is not None and reason:
             return f"{task_name(newest.service_name, newest.slot, newest.node_id)}: {reason}"
-    return "no node can run its new version, so the old tasks continue" if kept_nodes(snapshot, service) else ""
+    return (
+        "no node can run its new version, so the old tasks continue"
+        if nodes_keeping_old_tasks(snapshot, service)
+        else ""
+    )
 
 
 def is_of_earlier_run(service: Service, task: Task) -> bool:
@@ -61,23 +69,23 @@ def is_of_earlier_run(service: Service, task: Task) -> bool:
     return task.run != last.number or (last.HasField("ended_at") and task.revision_id != service.revision_id)
 
 
-def reason_of(snapshot: Snapshot, task: Task, now: float) -> str:
+def task_stall_reason(snapshot: Snapshot, task: Task, now: float) -> str:
     """What keeps a task from running, from replacing the old one, or from stopping. Empty if nothing does.
 
     `now` is the wall-clock time."""
     if not is_wanted(task):
-        is_long = is_finishing(snapshot, task, now)
+        is_long = is_slow_to_stop(snapshot, task, now)
         return f"is finishing its work ({describe_deadline(snapshot, task, now)})" if is_long else ""
     slot = snapshot.tasks.in_slot(task.service_id, slot_key(task))
     if len(slot) == 1 and not task.stop_first_reason:  # the quick path for nearly all slots
-        return _reason(snapshot, task, slot, now)
+        return _why_not_running(snapshot, task, slot, now)
     service = snapshot.services.get(task.service_id)
     is_newest = task.id == next((other.id for other in reversed(slot) if is_wanted(other)), "")
-    remark = remark_on(snapshot, service, slot, now) if service is not None and is_newest else ""
-    return _reason(snapshot, task, slot, now) or remark
+    remark = why_slot_has_two_tasks(snapshot, service, slot, now) if service is not None and is_newest else ""
+    return _why_not_running(snapshot, task, slot, now) or remark
 
 
-def remark_on(snapshot: Snapshot, service: Service, tasks: Sequence[Task], now: float) -> str:
+def why_slot_has_two_tasks(snapshot: Snapshot, service: Service, tasks: Sequence[Task], now: float) -> str:
     """Why a slot has two tasks, although its new one makes progress. `tasks` are those of the slot, oldest first."""
     current = [task for task in tasks if is_wanted(task) and not is_ended(task)]
     new, old = current[-1] if current else None, current[0] if len(current) > 1 else None
@@ -85,11 +93,11 @@ def remark_on(snapshot: Snapshot, service: Service, tasks: Sequence[Task], now: 
         return f"starts after the old task has stopped: {new.stop_first_reason}"
     if old is None or new is None or new.desired_state != TASK_STATE_RUNNING or new.status.state != TASK_STATE_RUNNING:
         return ""
-    period = WATCH_PERIOD if watched_until(snapshot, service, now) else awaited_period(service)
+    period = WATCH_PERIOD if watched_until(snapshot, service, now) else seconds_before_replacing(service)
     return f"runs; the old task stops when it has run for {period:g} s" if period else ""
 
 
-def _reason(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) -> str:
+def _why_not_running(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) -> str:
     status, state = task.status, task.status.state
     if not is_wanted(task):
         return ""
@@ -100,14 +108,16 @@ def _reason(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) ->
     if state == TASK_STATE_RUNNING and (not task.consecutive_failures or _is_slow(task, now)):
         return ""
     is_held = task.desired_state == state == TASK_STATE_READY and any(
-        is_finishing(snapshot, each, now) for each in slot
+        is_slow_to_stop(snapshot, each, now) for each in slot
     )
     if task.consecutive_failures and not is_held:
         return next((other.status.error for other in reversed(slot) if other.id != task.id and other.status.error), "")
-    return _waits_for_lease(snapshot, task) or (_slow_step(snapshot, task, slot, now) if _is_slow(task, now) else "")
+    return _describe_lease_wait(snapshot, task) or (
+        _describe_slow_step(snapshot, task, slot, now) if _is_slow(task, now) else ""
+    )
 
 
-def _waits_for_lease(snapshot: Snapshot, ready: Task) -> str:
+def _describe_lease_wait(snapshot: Snapshot, ready: Task) -> str:
     """Why a task in the state READY waits for another task's lease.
 
     Empty if it does not, or if it only waits for the normal stop of its own predecessor."""
@@ -128,12 +138,12 @@ def _is_slow(task: Task, now: float) -> bool:
     return now - seconds_of(task.status.recorded_at) >= SLOW
 
 
-def _slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) -> str:
+def _describe_slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) -> str:
     status = task.status
     if status.state == TASK_STATE_ASSIGNED:
         return f"node {snapshot.nodes.name_of(task.node_id)} has not taken it yet"
     if cause_of(status) == TASK_CAUSE_PREPARED:
-        return _waits_for(snapshot, task, slot, now)
+        return _describe_wait_for_old_task(snapshot, task, slot, now)
     if status.health == HEALTH_STATE_UNHEALTHY:
         return "it has failed, and is being stopped"
     if status.health == HEALTH_STATE_STARTING and cause_of(status) != TASK_CAUSE_JUST_STARTED:
@@ -141,7 +151,7 @@ def _slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float)
     return f"still {status.message or 'preparing'}"
 
 
-def _waits_for(snapshot: Snapshot, ready: Task, slot: Sequence[Task], now: float) -> str:
+def _describe_wait_for_old_task(snapshot: Snapshot, ready: Task, slot: Sequence[Task], now: float) -> str:
     """Says which old task keeps a task in the state READY from starting. Empty if none does."""
     for other in slot:
         if other.id != ready.id and other.node_id and not is_ended(other):

@@ -16,14 +16,14 @@ def renew_limits(snapshot: Snapshot) -> Iterator[Change]:
     for service in snapshot.services:
         of_service = limits_for(snapshot, service.spec.name)
         for task in snapshot.tasks.of_service(service.id):
-            limits = _replacing(task.team_limits, limits_on(snapshot, task.node_id, of_service))
+            limits = _replacement_limits(task.team_limits, limits_on(snapshot, task.node_id, of_service))
             if task.team_limits != limits and task.status.state > TASK_STATE_NEW and not is_ended(task):
                 renewed = copy_of(task)
                 set_limits(renewed, limits)
                 yield Update(renewed)
 
 
-def _replacing(old: TaskLimits, new: TaskLimits) -> TaskLimits:
+def _replacement_limits(old: TaskLimits, new: TaskLimits) -> TaskLimits:
     """The limits that replace a task's `old` ones.
 
     Lifted egress rules become empty ones, because a node keeps a task's last rules until the task has stopped."""

@@ -39,21 +39,21 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.disruption import is_vacant, serves
 from orchestrator.core.controllers.majority import failure_of_peer
-from orchestrator.core.controllers.modes.global_mode import keeps_old_tasks, kept_nodes
-from orchestrator.core.controllers.overlaps import delays_update, order_in_force
-from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, outlived_at
-from orchestrator.core.controllers.pods.updates import after_pod_failure, failed_in_pod
+from orchestrator.core.controllers.modes.global_mode import keeps_old_tasks, nodes_keeping_old_tasks
+from orchestrator.core.controllers.overlaps import current_update_order, delays_update
+from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, monitor_period_ends_at
+from orchestrator.core.controllers.pods.updates import after_pod_failure, failed_task_in_pod
 from orchestrator.core.controllers.service_view import ServiceState, ServiceView, Slot
 from orchestrator.core.controllers.slots import begin_update
 from orchestrator.core.queries.isolated_nodes import is_from_original
 from orchestrator.core.queries.quorums import forms_quorum, majority_of
 from orchestrator.core.queries.restarts import restart_at
-from orchestrator.core.queries.update_status import IN_PROGRESS, complete, is_rollback, set_status
+from orchestrator.core.queries.update_status import IN_PROGRESS, is_rollback, mark_completed, set_status
 from orchestrator.core.services.alert_watch import await_verdict
-from orchestrator.core.services.failure_actions import keeping_later_edits
+from orchestrator.core.services.failure_actions import undo_only_first_edit
 from orchestrator.core.services.site_watch import MAX_EXTENSION, find_last_stop, watch_ends_at, watch_of
-from orchestrator.core.services.update_defaults import config_of, slots_at_once
-from orchestrator.core.services.verdicts import is_held_back, is_retried, unready_until, update_failure
+from orchestrator.core.services.update_defaults import active_update_config, slots_at_once
+from orchestrator.core.services.verdicts import is_retried, is_stuck_in_paused_update, unready_until, update_failure
 from orchestrator.core.store import Change, Decision, Update, copy_of, earliest
 from orchestrator.core.store.states import (
     is_ended,
@@ -103,9 +103,9 @@ def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision
     if state in _IDLE:
         started = copy_of(view.service)
         set_status(started, UPDATE_STATE_UPDATING, view.now)
-        return _advance(view, started, slots, [Update(started)])
+        return _advance_update(view, started, slots, [Update(started)])
     if state in IN_PROGRESS:
-        return _advance(view, view.service, slots, [])
+        return _advance_update(view, view.service, slots, [])
     return _resume_rollback(view) if state == UPDATE_STATE_ROLLBACK_PAUSED else UpdateDecision()
 
 
@@ -113,9 +113,9 @@ def _resume_rollback(view: ServiceView) -> UpdateDecision:
     """Lets a paused rollback complete once all tasks have its spec, and have worked for the monitor period."""
     service = view.service
     tasks = list(filter(is_wanted, view.snapshot.tasks.of_service(service.id)))
-    if not tasks or is_held_back(view.snapshot, service) or any(map(view.is_dirty, tasks)):
+    if not tasks or is_stuck_in_paused_update(view.snapshot, service) or any(map(view.is_dirty, tasks)):
         return UpdateDecision()
-    if (proven_at := max(outlived_at(service, task) for task in tasks)) > view.now:
+    if (proven_at := max(monitor_period_ends_at(service, task) for task in tasks)) > view.now:
         return UpdateDecision(wake_at=proven_at)
     resumed = copy_of(service)
     set_status(resumed, UPDATE_STATE_ROLLBACK_STARTED, view.now, cause=service.update_status.cause)
@@ -135,22 +135,24 @@ def _changes_nodes(view: ServiceView) -> bool:
     )
 
 
-def is_watched(view: ServiceView, slot: Slot) -> bool:
+def is_slot_monitored(view: ServiceView, slot: Slot) -> bool:
     """Whether an update is under way, and is either waiting for the slot or has seen it fail."""
     if view.service.update_status.state not in IN_PROGRESS:
         return False
-    found = _measure(view, view.service, config_of(view.service), [slot])
+    found = _measure(view, view.service, active_update_config(view.service), [slot])
     return bool(found.in_flight or found.watched or found.unfinished or found.failed)
 
 
-def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes: list[Change]) -> UpdateDecision:
+def _advance_update(
+    view: ServiceView, service: Service, slots: Sequence[Slot], changes: list[Change]
+) -> UpdateDecision:
     now = timestamp(view.now)
     if seconds_of(now) < seconds_of(service.update_status.started_at):
         # The clock of the previous leader was ahead. Without this, new tasks would seem to be older than the update.
         service = copy_of(service)
         service.update_status.started_at.CopyFrom(now)
         changes = [*changes, Update(service)]
-    config, total = config_of(service), len(slots) + len(view.idle)
+    config, total = active_update_config(service), len(slots) + len(view.idle)
     progress = _measure(view, service, config, slots)
     watch = watch_of(service)
     reason = update_failure(service, progress.failed, total) or (watch.verdict.failure if watch else "")
@@ -160,22 +162,24 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
     if reason and not is_rollback(service) and is_from_original(view.snapshot, view.revision.meta):
         return UpdateDecision(tuple(changes))  # it waits for `swarm resume`
     if reason:
-        has_old_spec = _found_another_spec(view, service, slots)
+        has_old_spec = _had_another_spec(view, service, slots)
         failed = after_pod_failure(view, service, reason, has_old_spec=has_old_spec)
-        partial = [] if view.sidecars else keeping_later_edits(view.snapshot, service, failed[0], view.now, view.new_id)
+        partial = (
+            [] if view.sidecars else undo_only_first_edit(view.snapshot, service, failed[0], view.now, view.new_id)
+        )
         return UpdateDecision(tuple(partial or map(Update, failed)), has_failed=True)
     wake_at = earliest([*progress.settling, view.watched_until])
     if progress.dirty:
         due = [slot for slot in progress.dirty if view.watched_until is None or not is_healthy(slot.newest)]
-        chosen = _chosen(view, _next_slots(view, slots, due), progress, slots_at_once(service, total))
+        chosen = _slots_to_begin(view, _in_update_order(view, slots, due), progress, slots_at_once(service, total))
         if forms_quorum(view.snapshot, service):
-            chosen = max(chosen, _for_majority(view, slots, due), key=len)
+            chosen = max(chosen, _slots_needed_for_majority(view, slots, due), key=len)
         for slot in chosen:
-            changes += begin_update(view, slot, order_in_force(view))
+            changes += begin_update(view, slot, current_update_order(view))
         return UpdateDecision(tuple(changes), wake_at, frozenset(slot.key for slot in chosen))
     excused = progress.vacant if progress.vacant < total else 0
     is_under_way = progress.unfinished > excused or progress.in_flight > progress.delayed
-    if is_under_way or progress.watched or view.watched_until or kept_nodes(view.snapshot, service):
+    if is_under_way or progress.watched or view.watched_until or nodes_keeping_old_tasks(view.snapshot, service):
         return UpdateDecision(tuple(changes), earliest([wake_at, *progress.watched]))
     return _finish(view, service, changes)
 
@@ -183,13 +187,13 @@ def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes
 def _finish(view: ServiceView, service: Service, changes: list[Change]) -> UpdateDecision:
     """Completes an update that has replaced all tasks, once the stack's 5xx rates and alerts have passed it."""
     changed = copy_of(service)
-    deadline = earliest([_await_sites(view, changed), await_verdict(view.snapshot, changed, view.now)])
+    deadline = earliest([_await_site_verdict(view, changed), await_verdict(view.snapshot, changed, view.now)])
     if deadline is None:
-        complete(changed, view.now)
+        mark_completed(changed, view.now)
     return UpdateDecision(tuple(changes) if changed == service else (Update(changed),), deadline)
 
 
-def _await_sites(view: ServiceView, service: Service) -> float | None:
+def _await_site_verdict(view: ServiceView, service: Service) -> float | None:
     """Advances the check of the stack's 5xx rates after an update. It changes `service`, which must be a copy.
 
     Returns the wall-clock time until which to wait for the verdict, or None if the wait is over."""
@@ -202,7 +206,7 @@ def _await_sites(view: ServiceView, service: Service) -> float | None:
     return deadline if deadline > view.now else None
 
 
-def _chosen(view: ServiceView, candidates: list[Slot], progress: _UpdateState, most: int) -> list[Slot]:
+def _slots_to_begin(view: ServiceView, candidates: list[Slot], progress: _UpdateState, most: int) -> list[Slot]:
     """The candidate slots whose update begins now, so that at most `most` slots are being updated.
 
     A new task in READY may be waiting for a broken slot to serve again. So broken slots may begin even if such tasks
@@ -218,7 +222,7 @@ def _chosen(view: ServiceView, candidates: list[Slot], progress: _UpdateState, m
     return broken[: max(0, room + progress.prepared)]
 
 
-def _for_majority(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
+def _slots_needed_for_majority(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
     """The broken members of a quorum that must be repaired to regain a majority.
 
     They are updated together, because one alone may never become healthy."""
@@ -226,7 +230,7 @@ def _for_majority(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot
     return broken[: max(0, majority_of(len(slots)) - (len(slots) - len(broken)))]
 
 
-def _next_slots(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
+def _in_update_order(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
     """The outdated slots, in the order in which to update them.
 
     Slots that do not work come first. An ordered service replaces a healthy slot only while all others are healthy. A
@@ -246,7 +250,7 @@ def _measure(view: ServiceState, service: Service, config: UpdateConfig, slots: 
     began = seconds_of(service.update_status.started_at)
     delay = seconds_of(config.delay)
     for slot in slots:
-        failure = failed_in_pod(view, service, slot)
+        failure = failed_task_in_pod(view, service, slot)
         if failure is not None:
             progress.failed.append(failure)
         newest = slot.newest
@@ -283,7 +287,7 @@ def _count_running(view: ServiceState, service: Service, slot: Slot, delay: floa
             progress.settling += [until] if until < inf else []
         return
     ran_since = seconds_of(newest.status.recorded_at)
-    watched_until = outlived_at(service, newest)
+    watched_until = monitor_period_ends_at(service, newest)
     settled_at = max(ran_since + delay, watched_until if awaits_verdict(service, newest) else 0.0)
     has_old_task = bool(slot.older) or delays_update(view, slot)
     if has_old_task or settled_at > view.now:
@@ -299,13 +303,15 @@ def _was_updated(view: ServiceState, slot: Slot) -> bool:
     return any(task.id != slot.newest.id and view.is_dirty(task) for task in slot.tasks)
 
 
-def failures(view: ServiceState, slots: Sequence[Slot], total: int) -> str:
+def update_failure_in_slots(view: ServiceState, slots: Sequence[Slot], total: int) -> str:
     """Describes the failed tasks in these slots, if they are enough to fail an update of `total` slots. Empty
     otherwise."""
-    return update_failure(view.service, _measure(view, view.service, config_of(view.service), slots).failed, total)
+    return update_failure(
+        view.service, _measure(view, view.service, active_update_config(view.service), slots).failed, total
+    )
 
 
-def _found_another_spec(view: ServiceView, service: Service, slots: Sequence[Slot]) -> bool:
+def _had_another_spec(view: ServiceView, service: Service, slots: Sequence[Slot]) -> bool:
     """Whether the tasks from before the update had another spec. If only ports changed, they had the same one."""
     began = seconds_of(service.update_status.started_at)
     for slot in (*slots, *view.slots(view.idle)):

@@ -23,7 +23,11 @@ from orchestrator.core.volumes.waits import needs_user
 
 def find_task_awaiting_user(snapshot: Snapshot, services: Iterable[Service], now: float) -> Task | None:
     """A task that waits for a user, and without which one of these services cannot converge."""
-    waiting = [task for service in _with_awaited(snapshot, services, now) for task in _waiting(snapshot, service, now)]
+    waiting = [
+        task
+        for service in _with_awaited_services(snapshot, services, now)
+        for task in _tasks_awaiting_user(snapshot, service, now)
+    ]
     if not waiting:
         return None
     # The last command may have ended the wait, and the scheduler has not seen that yet.
@@ -31,7 +35,7 @@ def find_task_awaiting_user(snapshot: Snapshot, services: Iterable[Service], now
     return next((task for task in waiting if task.id not in outdated), None)
 
 
-def _with_awaited(snapshot: Snapshot, services: Iterable[Service], now: float) -> Iterator[Service]:
+def _with_awaited_services(snapshot: Snapshot, services: Iterable[Service], now: float) -> Iterator[Service]:
     """The services, the main services of their pods, and the dependencies that they wait for."""
     left, seen = list(services), set()
     for service in left:  # the list grows
@@ -44,7 +48,7 @@ def _with_awaited(snapshot: Snapshot, services: Iterable[Service], now: float) -
             yield service
 
 
-def _waiting(snapshot: Snapshot, service: Service, now: float) -> list[Task]:
+def _tasks_awaiting_user(snapshot: Snapshot, service: Service, now: float) -> list[Task]:
     """The service's tasks that wait for a user.
 
     It leaves out those that an update is about to replace, and those that a change does not wait for."""

@@ -35,10 +35,10 @@ from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.dispatcher.liveness import BEAT_MARGIN, LEADER_BEAT, LEADERLESS_CHECKS, LeaderContact
 from orchestrator.core.dispatcher.sessions.outbox import Outbox
 from orchestrator.core.dispatcher.sessions.send_queue import BATCH, SendQueue
-from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, AgentSession, wanted_of
-from orchestrator.core.dispatcher.sessions.settings import SETTINGS_KINDS, SettingsSource, period_of
+from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, AgentSession, wanted_groups
+from orchestrator.core.dispatcher.sessions.settings import SETTINGS_KINDS, SettingsSource, heartbeat_period_for
 from orchestrator.core.dispatcher.sessions.statuses import StatusQueue
-from orchestrator.core.dispatcher.sessions.uplink import Uplink, for_leadership
+from orchestrator.core.dispatcher.sessions.uplink import Uplink, run_until_leadership_changes
 from orchestrator.core.store import Events, Snapshot, Store, Watch, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 
@@ -132,11 +132,11 @@ class Dispatcher:
         """The heartbeat period in seconds: the one that the leader announced, or else this manager's own choice."""
         if self._period_from_leader is not None:
             return self._period_from_leader
-        return self.fitting_period()
+        return self.preferred_period()
 
-    def fitting_period(self) -> float:
+    def preferred_period(self) -> float:
         """The heartbeat period in seconds that this manager would choose as the leader."""
-        return period_of(self.snapshot, self.election_timeout())
+        return heartbeat_period_for(self.snapshot, self.election_timeout())
 
     @property
     def has_leader(self) -> bool:
@@ -158,7 +158,7 @@ class Dispatcher:
         session_id = f"{int(self.clock.wall() * 1000):013x}-{self._ids()}"
         settings = self._settings.of(node_id)
         start = dispatcher.SessionStart(session_id=session_id, settings=settings, now=timestamp(self.clock.wall()))
-        outbox = Outbox(start, lambda: self._complete(session), self._enqueue)
+        outbox = Outbox(start, lambda: self._complete_mirror(session), self._enqueue)
         session: AgentSession = AgentSession(node_id, session_id, hello, outbox, settings=settings)
         session.to_program = self.mirrors.index
         for other in [self._sessions[id_] for id_ in self._by_node.get(node_id, ())]:
@@ -235,10 +235,10 @@ class Dispatcher:
         if self._uplink is not None:
             self._uplink.programmed(session.node_id, session.programmed(self.mirrors.index))
 
-    def interested(self, session: AgentSession, interest: dispatcher.Interest) -> None:
+    def send_wanted_endpoints(self, session: AgentSession, interest: dispatcher.Interest) -> None:
         """Sends an agent all endpoints of the large services that it wants."""
         index = self.catch_up()
-        changes = self.mirrors.samples.want(session.reader, wanted_of(interest))
+        changes = self.mirrors.samples.want(session.reader, wanted_groups(interest))
         if changes:
             session.outbox.add(self.position[0], index, changes)
 
@@ -301,7 +301,7 @@ class Dispatcher:
         for session in self._sessions_of(self.mirrors.stopping_nodes):
             session.outbox.watermark(index, urgent=not self._throttled)
 
-    async def until_applied(self, index: int) -> None:
+    async def wait_for_watermark(self, index: int) -> None:
         """Returns when all live nodes have applied every change up to `index`. The caller sets the deadline."""
         await self._watermark_moved.wait_until(lambda: self._watermark >= index)
 
@@ -360,13 +360,13 @@ class Dispatcher:
         if keys is None or any(kind in SETTINGS_KINDS for kind, _ in keys):
             node_ids = None if keys is None else [id_ for kind, id_ in keys if kind is kinds.NODE]
             self._update_settings(node_ids)
-            self._end_removed(node_ids)
+            self._end_sessions_of_removed_nodes(node_ids)
         if self._uplink is not None:
             self._uplink.mirrors_changed(diff)
         self.pulse.beat()
 
     def _distribute(self, diff: MirrorDiff) -> None:
-        programming, epoch = diff.programming(), self.position[0]
+        programming, epoch = diff.nodes_that_must_acknowledge(), self.position[0]
         updates = [
             (session, changes, programming is None or session.node_id in programming or session.reader in diff.readers)
             for session in self._sessions_of(diff.concerned())
@@ -430,13 +430,13 @@ class Dispatcher:
                 if self.mirrors.index > index and self.mirrors.stopping_nodes:
                     self._implicit_acks_due.set()
 
-    def _complete(self, session: AgentSession) -> tuple[int, int, list[bytes]]:
+    def _complete_mirror(self, session: AgentSession) -> tuple[int, int, list[bytes]]:
         index = self.catch_up()
         fragments = self.mirrors.complete(session.node_id, session.held, session.reader)
         session.held = {}  # the digests describe the mirror before this set
         return self.position[0], index, fragments
 
-    def _end_removed(self, node_ids: Iterable[str] | None) -> None:
+    def _end_sessions_of_removed_nodes(self, node_ids: Iterable[str] | None) -> None:
         for session in self._sessions_of(node_ids):
             if session.node_id not in self.snapshot.nodes:
                 session.outbox.end(
@@ -482,14 +482,14 @@ class Dispatcher:
             self._leadership_changed.clear()
             leadership = self._leadership()
             uplink = self._make_uplink(self, leadership, self._previous_leader)
-            work = None if uplink is None else self._use(uplink, leadership)
+            work = None if uplink is None else self._run_uplink(uplink, leadership)
             try:
-                await for_leadership(leadership, work, self._leadership, self._leadership_changed)
+                await run_until_leadership_changes(leadership, work, self._leadership, self._leadership_changed)
             finally:
                 self._uplink = None
                 self._previous_leader = leadership.leader_id or self._previous_leader
 
-    async def _use(self, uplink: Uplink, leadership: Leadership) -> None:
+    async def _run_uplink(self, uplink: Uplink, leadership: Leadership) -> None:
         if leadership.is_leader:
             self._period_from_leader = None
             self.leader_alive()

@@ -24,7 +24,7 @@ import math
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
-from orchestrator.core.controllers.losses import is_almost_everybody
+from orchestrator.core.controllers.losses import are_most_nodes_silent
 
 MINIMUM_PERIOD = 1.0  # seconds
 MAXIMUM_PERIOD = 60.0
@@ -165,7 +165,7 @@ class Liveness:
         late = [node_id for node_id, deadline in self._deadlines.items() if deadline <= limit]
         return late + [node_id for node_id in self._broken if self._deadlines[node_id] > limit]
 
-    def rest_until(self, then: float) -> bool:
+    def skip_checks_until(self, then: float) -> bool:
         """Lets the caller skip the checks before the time `then`, unless that could delay declaring a node down.
 
         Returns whether the caller may skip them. The last third of a node's timeout must remain for probing it.
@@ -208,7 +208,7 @@ class Liveness:
 
         times = sorted(map(due, late))
         together = [at for at in times if at <= times[0] + MAX_SPREAD]
-        if is_almost_everybody(len(together), nodes) and now < together[-1]:
+        if are_most_nodes_silent(len(together), nodes) and now < together[-1]:
             return []
         down = [node_id for node_id in late if due(node_id) <= now]
         for node_id in down:

@@ -73,7 +73,7 @@ class DispatcherService:
 
     def register(self, server: RpcServer) -> None:
         self._sessions.add_to(server.server)
-        add_DispatcherRelayServicer_to_server(RelayServicer(self.hub, self._leading), server.server)
+        add_DispatcherRelayServicer_to_server(RelayServicer(self.hub, self._leader_side), server.server)
 
     def knows_nodes(self) -> bool:
         """On the leader, whether each node has connected or is down. On a follower, whether it hears its leader."""
@@ -81,7 +81,7 @@ class DispatcherService:
             return self.hub.has_leader
         return self._leader is not None and self._leader.has_heard_all()
 
-    def _leading(self) -> LeaderSide | None:
+    def _leader_side(self) -> LeaderSide | None:
         leadership = self._consensus.leadership()
         return self._leader if leadership.is_leader else None
 

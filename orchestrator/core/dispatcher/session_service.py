@@ -35,7 +35,7 @@ from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.sessions.reports import check_description, check_hello
 from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, AgentSession
 from orchestrator.core.identity.membership import check_move
-from orchestrator.core.store.threads import in_thread
+from orchestrator.core.store.threads import run_scan
 from orchestrator.core.volumes.refusals import why_not_leave
 from orchestrator.core.volumes.removal import volume_users
 
@@ -122,7 +122,7 @@ class SessionServicer:
         if not self._hub.has_leader:
             raise Unavailable("this manager has no leader")
         users = partial(volume_users, node_id=current_peer().name, names=request.volumes)
-        return await in_thread(self._hub.store_snapshot(), users)
+        return await run_scan(self._hub.store_snapshot(), users)
 
     async def check_leave(self, request: dispatcher.CheckLeaveRequest, context: Any) -> dispatcher.CheckLeaveResponse:
         """Whether the caller has data that exists nowhere else. Raises Unavailable if this replica may be outdated."""
@@ -131,7 +131,7 @@ class SessionServicer:
         snapshot = self._hub.store_snapshot()
         if (node := snapshot.nodes.get(current_peer().name)) is None:
             return dispatcher.CheckLeaveResponse()
-        refusal = await in_thread(snapshot, partial(why_not_leave, node=node, empty=set(request.empty_volumes)))
+        refusal = await run_scan(snapshot, partial(why_not_leave, node=node, empty=set(request.empty_volumes)))
         return dispatcher.CheckLeaveResponse(refusal=refusal)
 
     async def session(
@@ -255,7 +255,7 @@ class SessionServicer:
                 if message.heartbeat.lease_request:
                     self._hub.lease_requested(session, message.heartbeat.lease_request)
             case "interest":
-                self._hub.interested(session, message.interest)
+                self._hub.send_wanted_endpoints(session, message.interest)
             case "read_result":
                 session.take_result(message.read_result)
             case "volume_report":

@@ -137,7 +137,7 @@ class RootAuthority:
             cross_signed_pem=self._cross_signed_pem,
         )
 
-    def succeeded_by(self, successor: RootAuthority, now: float) -> RootAuthority:
+    def cross_sign(self, successor: RootAuthority, now: float) -> RootAuthority:
         """Cross-signs the successor, so that members that still trust only this CA accept its certificates.
 
         The result issues certificates together with the cross-signed one. Raises InvalidArgument if the successor
@@ -252,7 +252,9 @@ def join_token(ca_pem: bytes, secret: str) -> str:
     return str(JoinToken(ca_digest(ders_of(ca_pem)[-1]), secret))
 
 
-def successor(before: RootAuthority, certificate_pem: bytes, private_key_pem: bytes, now: float) -> RootAuthority:
+def create_successor(
+    before: RootAuthority, certificate_pem: bytes, private_key_pem: bytes, now: float
+) -> RootAuthority:
     """Creates the CA that replaces `before`, or uses the given certificate and key of a user's own CA.
 
     Raises InvalidArgument if they are unusable.
@@ -270,7 +272,7 @@ def successor(before: RootAuthority, certificate_pem: bytes, private_key_pem: by
             raise InvalidArgument(
                 "give the CA's certificate and its private key, as PEM; the key must be ECDSA or RSA, and not encrypted"
             ) from error
-    return before.succeeded_by(made, now)
+    return before.cross_sign(made, now)
 
 
 def _check_ca(certificate: x509.Certificate, now: float) -> None:

@@ -48,7 +48,7 @@ from orchestrator.core.identity.membership import (
     split_advertised,
     with_role,
 )
-from orchestrator.core.identity.rejoins import redated_node, returning_node
+from orchestrator.core.identity.rejoins import authorize_rejoin, authorize_tokenless_rejoin
 from orchestrator.core.identity.signing import sign
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of
 
@@ -97,7 +97,7 @@ class EnrolmentService(EnrolmentServicer):
 
     def _authenticate(self, request: enrolment_pb2.JoinRequest | enrolment_pb2.RejoinRequest) -> None:
         if isinstance(request, enrolment_pb2.RejoinRequest) and not request.secret:
-            redated_node(self.store.snapshot(), request, self.clock.wall())
+            authorize_tokenless_rejoin(self.store.snapshot(), request, self.clock.wall())
         else:
             role_of_secret(require_cluster(self.store.snapshot()), request.secret)
 
@@ -120,24 +120,24 @@ class EnrolmentService(EnrolmentServicer):
 
     async def Rejoin(self, request: enrolment_pb2.RejoinRequest, context: object) -> enrolment_pb2.JoinResponse:
         if not request.secret:
-            return await self._redate(request)
+            return await self._replace_premature_certificate(request)
         snapshot = self.store.snapshot()
         cluster = require_cluster(snapshot)
         token_role = role_of_secret(cluster, request.secret)
-        node_id, role = returning_node(snapshot, request, token_role, self.live_managers(), self.clock.wall())
+        node_id, role = authorize_rejoin(snapshot, request, token_role, self.live_managers(), self.clock.wall())
         chain = await self._sign(cluster, request.csr_pem, node_id, role)
         detail = f"with the {'managers' if token_role == types_pb2.NODE_ROLE_MANAGER else 'workers'}' join token"
         await self.transactions.record(AuditRecord(type=ACCESS, action="node rejoin", target=node_id, detail=detail))
         log.info("node %s rejoined with a token", node_id)
         return self._response(cluster, node_id, role, chain)
 
-    async def _redate(self, request: enrolment_pb2.RejoinRequest) -> enrolment_pb2.JoinResponse:
+    async def _replace_premature_certificate(self, request: enrolment_pb2.RejoinRequest) -> enrolment_pb2.JoinResponse:
         """Replaces a node's certificate that is not valid yet with one that is valid from now.
 
         The expiry stays, because this manager's clock may be the wrong one."""
         await self.check_clock()
         snapshot, now = self.store.snapshot(), self.clock.wall()
-        cluster, (old, role) = require_cluster(snapshot), redated_node(snapshot, request, now)
+        cluster, (old, role) = require_cluster(snapshot), authorize_tokenless_rejoin(snapshot, request, now)
         chain = await sign(
             cluster, request.csr_pem, Subject.node(old.name, role), now=now, validity=old.expires_at - now
         )
@@ -224,7 +224,7 @@ class CertificatesService(CertificatesServicer):
             await self._note_own_certificate(caller)
             role = types_pb2.NODE_ROLE_WORKER
         else:
-            role = await self._take_role(caller)
+            role = await self._apply_promotion(caller)
         now, validity = self._clock.wall(), node_validity(cluster)
         chain = await sign(cluster, request.csr_pem, Subject.node(node_id, role), now=now, validity=validity)
         record_renewal(caller, self._store.snapshot().nodes.name_of(node_id))
@@ -245,7 +245,7 @@ class CertificatesService(CertificatesServicer):
 
         await self._transactions.update(decide)
 
-    async def _take_role(self, caller: Peer) -> types_pb2.NodeRole.ValueType:
+    async def _apply_promotion(self, caller: Peer) -> types_pb2.NodeRole.ValueType:
         """The role for the node's next certificate. Records a promotion in the store.
 
         A demoted manager stays a manager until it has left Raft, and `manager.roles` then writes its new role.

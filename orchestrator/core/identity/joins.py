@@ -4,7 +4,7 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
 from swarm.v1.enrolment_pb2 import JoinRequest
 
-from orchestrator.core.allocator.hosts import network_around
+from orchestrator.core.allocator.hosts import network_containing
 from orchestrator.core.identity.membership import (
     check_reachable,
     other_subnet_advice,
@@ -23,8 +23,8 @@ def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.Va
         return
     check_reachable(snapshot, request.hostname, address)
     if request.local_address:
-        _check_translated(snapshot, request.hostname, split_advertised(address)[0])
-        _check_router(snapshot, request.hostname, request.local_address)
+        _check_nat_address_unused(snapshot, request.hostname, split_advertised(address)[0])
+        _check_outside_overlays(snapshot, request.hostname, request.local_address)
     if request.data_path_address:
         check_data_path(snapshot, request.hostname, request.data_path_address)
 
@@ -50,10 +50,10 @@ def _check_behind_nat(snapshot: Snapshot, hostname: str, address: str, role: typ
             f'host "{hostname}" can join from behind NAT only if the swarm is encrypted; run `swarmctl swarm update '
             "--encrypted` on a manager and repeat"
         )
-    _check_router(snapshot, hostname, address)
+    _check_outside_overlays(snapshot, hostname, address)
 
 
-def _check_translated(snapshot: Snapshot, hostname: str, address: str) -> None:
+def _check_nat_address_unused(snapshot: Snapshot, hostname: str, address: str) -> None:
     """Raises FailedPrecondition if another ready node advertises this address behind 1:1 NAT.
 
     A host cannot check an address that is on none of its interfaces."""
@@ -66,8 +66,8 @@ def _check_translated(snapshot: Snapshot, hostname: str, address: str) -> None:
             )
 
 
-def _check_router(snapshot: Snapshot, hostname: str, address: str) -> None:
-    if (network := network_around(address, snapshot.networks)) is not None:
+def _check_outside_overlays(snapshot: Snapshot, hostname: str, address: str) -> None:
+    if (network := network_containing(address, snapshot.networks)) is not None:
         raise FailedPrecondition(
             f'host "{hostname}" has the address {address}, which is inside {network.subnet or network.spec.subnet}, the '
             f'subnet of network "{network.spec.name}": it would lose its way to its router; give the router another '

@@ -24,7 +24,7 @@ from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import types_pb2
 
 from orchestrator.core.allocator import Rotation, step
-from orchestrator.core.allocator.hosts import network_around
+from orchestrator.core.allocator.hosts import network_containing
 from orchestrator.core.identity import unlock_key
 from orchestrator.core.identity.authority import NODE_VALIDITY, RootAuthority
 from orchestrator.core.identity.named_proxies import note_join, remember_names
@@ -80,7 +80,7 @@ def check_reachable(snapshot: Snapshot, hostname: str, address: str, *, flag: st
             f'address: host "{hostname}" advertises {host}, at which no other host reaches it; name the address of one of its '
             f"interfaces with {flag}"
         )
-    network = network_around(host, snapshot.networks)
+    network = network_containing(host, snapshot.networks)
     if network is not None:
         subnet, name = network.subnet or network.spec.subnet, network.spec.name
         raise FailedPrecondition(
@@ -210,7 +210,7 @@ def bootstrap_objects(
         next_node_number=2,
         lists_all_certificates=True,
     )
-    unlock_key.renewed(cluster)
+    unlock_key.update_unlock_key(cluster)
     if not cluster.spec.name:
         cluster.spec.name = DEFAULT_CLUSTER_NAME
     node = new_node(

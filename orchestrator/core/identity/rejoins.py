@@ -27,7 +27,7 @@ from orchestrator.core.store import Snapshot
 _NEEDS_MORE = "it needs the token of `swarmctl swarm join-token manager`, which you should rotate afterwards"
 
 
-def returning_node(
+def authorize_rejoin(
     snapshot: Snapshot,
     request: RejoinRequest,
     token_role: NodeRole.ValueType,
@@ -63,7 +63,9 @@ def returning_node(
     return node.id, node.role if peer.role is Role.MANAGER else NODE_ROLE_WORKER
 
 
-def redated_node(snapshot: Snapshot, request: RejoinRequest, now: float) -> tuple[Peer, NodeRole.ValueType]:
+def authorize_tokenless_rejoin(
+    snapshot: Snapshot, request: RejoinRequest, now: float
+) -> tuple[Peer, NodeRole.ValueType]:
     """Checks a node that rejoins without a token, because its certificate is not valid yet.
 
     Returns the identity in the old certificate, and the role for the new one. Raises Unauthenticated."""

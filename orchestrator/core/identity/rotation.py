@@ -40,11 +40,11 @@ MAX_SUCCESSIONS = 5
 RETRY = 1.0  # seconds to wait after a failed write
 
 
-def rotating(cluster: types_pb2.Cluster) -> bool:
+def is_rotating(cluster: types_pb2.Cluster) -> bool:
     return bool(cluster.ca.cross_signed_pem)
 
 
-def waiting_for(snapshot: Snapshot) -> list[types_pb2.Node]:
+def nodes_not_renewed(snapshot: Snapshot) -> list[types_pb2.Node]:
     """The nodes that have not yet reported a certificate from the new CA."""
     assert snapshot.cluster is not None
     current = authorities(snapshot.cluster.ca.certificate_pem)[0]
@@ -54,9 +54,9 @@ def waiting_for(snapshot: Snapshot) -> list[types_pb2.Node]:
 
 def progress(snapshot: Snapshot) -> control_pb2.RotationProgress | None:
     """The progress of the rotation, or None if there is no rotation."""
-    if snapshot.cluster is None or not rotating(snapshot.cluster):
+    if snapshot.cluster is None or not is_rotating(snapshot.cluster):
         return None
-    waiting = waiting_for(snapshot)
+    waiting = nodes_not_renewed(snapshot)
     names = [node.spec.name or node.description.hostname or node.id for node in waiting[:MAX_NAMED]]
     return control_pb2.RotationProgress(
         nodes=len(snapshot.nodes), renewed=len(snapshot.nodes) - len(waiting), waiting_for=names
@@ -73,7 +73,7 @@ def check_may_rotate(snapshot: Snapshot) -> None:
         )
 
 
-def install(snapshot: Snapshot, cluster: types_pb2.Cluster, ca: types_pb2.CertificateAuthorityState) -> None:
+def begin_rotation(snapshot: Snapshot, cluster: types_pb2.Cluster, ca: types_pb2.CertificateAuthorityState) -> None:
     """Begins a rotation to the CA `ca`. `cluster` must be a copy, because it is modified.
 
     The rotation does not wait for users. Their clients verify the new CA later, with the cross-signed certificates in
@@ -92,10 +92,10 @@ def install(snapshot: Snapshot, cluster: types_pb2.Cluster, ca: types_pb2.Certif
 def step(snapshot: Snapshot, now: float, new_secret: Callable[[], str]) -> Decision:
     """Ends the rotation when no node needs the former CA any more. `now` is the wall clock."""
     cluster = snapshot.cluster
-    if cluster is None or not rotating(cluster):
+    if cluster is None or not is_rotating(cluster):
         return Decision((), None)
     expired_at = seconds_of(cluster.ca.rotated_at) + longest_validity(cluster)
-    if now < expired_at and waiting_for(snapshot):
+    if now < expired_at and nodes_not_renewed(snapshot):
         return Decision((), expired_at)
     ended = copy_of(cluster)
     ended.ca.certificate_pem = pem_of(ders_of(cluster.ca.certificate_pem)[0])

@@ -11,7 +11,7 @@ from swarm.basics.clock import timestamp
 from swarm.basics.errors import InvalidArgument
 from swarm.v1 import types_pb2
 
-from orchestrator.core.identity.authority import MAX_CA_BYTES, VALIDITY, RootAuthority, Subject, successor
+from orchestrator.core.identity.authority import MAX_CA_BYTES, VALIDITY, RootAuthority, Subject, create_successor
 
 # Not asyncio's shared threads: other work must not queue behind the renewals of all nodes.
 _SIGNER = ThreadPoolExecutor(max_workers=1, thread_name_prefix="signer")
@@ -38,7 +38,7 @@ async def sign(
 async def new_authority(
     cluster: types_pb2.Cluster, certificate_pem: bytes, private_key_pem: bytes, *, now: float
 ) -> types_pb2.CertificateAuthorityState:
-    """Creates the successor of the cluster's CA. See `authority.successor`.
+    """Creates the successor of the cluster's CA. See `authority.create_successor`.
 
     Raises InvalidArgument if the user's own CA is refused.
     """
@@ -47,7 +47,7 @@ async def new_authority(
             f"the CA certificate and its key are larger than {MAX_CA_BYTES} bytes; give only the CA's own certificate and key"
         )
     state = await asyncio.get_running_loop().run_in_executor(
-        _SIGNER, lambda: successor(_authority(cluster), certificate_pem, private_key_pem, now).state()
+        _SIGNER, lambda: create_successor(_authority(cluster), certificate_pem, private_key_pem, now).state()
     )
     state.rotated_at.CopyFrom(timestamp(now))
     return state

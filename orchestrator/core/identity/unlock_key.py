@@ -30,7 +30,7 @@ def parse(text: str) -> bytes:
     return key
 
 
-def renewed(cluster: types_pb2.Cluster, *, rotate: bool = False) -> types_pb2.Cluster:
+def update_unlock_key(cluster: types_pb2.Cluster, *, rotate: bool = False) -> types_pb2.Cluster:
     """Creates the unlock key of `cluster` if autolock is on, and clears it if autolock is off.
 
     `rotate` replaces an existing key. `cluster` must be a copy, because it is modified."""

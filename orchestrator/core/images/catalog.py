@@ -23,7 +23,7 @@ def table(snapshot: Snapshot) -> ImageTable:
     return cast(ImageTable, snapshot.table(kinds.IMAGE))
 
 
-def takes_names(snapshot: Snapshot) -> bool:
+def can_publish_names(snapshot: Snapshot) -> bool:
     """Whether names without a registry can mean the swarm's own images. They cannot if it has a default registry."""
     cluster = snapshot.cluster
     return cluster is not None and not cluster.spec.default_registry
@@ -76,7 +76,7 @@ def holders_of(snapshot: Snapshot, digest: str) -> list[Node]:
     return list(found.values())
 
 
-def may_fetch(snapshot: Snapshot, node_id: str, digest: str) -> bool:
+def is_chosen_holder(snapshot: Snapshot, node_id: str, digest: str) -> bool:
     """Whether the node was chosen to keep the image with this id or digest."""
     return any(holder.node_id == node_id for variant in _variants(snapshot, digest) for holder in variant.holders)
 
@@ -106,7 +106,7 @@ def is_used(snapshot: Snapshot, image: Image) -> bool:
     return bool(revisions_of(snapshot, image)) or any(map(snapshot.releases.with_image, digests_of(image)))
 
 
-def derived_from(snapshot: Snapshot, base: Image) -> list[Image]:
+def images_built_on(snapshot: Snapshot, base: Image) -> list[Image]:
     """The images in use that were built from `base`, and whose next build needs it again.
 
     Empty if `base` has no name, because builds find a base image by its name."""
@@ -119,7 +119,7 @@ def services_of(snapshot: Snapshot, image: Image) -> list[Service]:
     return sorted((each for each in found if each is not None and not each.removing), key=lambda each: each.spec.name)
 
 
-def users_of_name(snapshot: Snapshot, name: str) -> list[Service]:
+def services_using_name(snapshot: Snapshot, name: str) -> list[Service]:
     """The services whose image has the name NAME:TAG."""
     return [
         service
@@ -128,7 +128,7 @@ def users_of_name(snapshot: Snapshot, name: str) -> list[Service]:
     ]
 
 
-def runs(snapshot: Snapshot, service: Service, image: Image) -> bool:
+def service_uses_image(snapshot: Snapshot, service: Service, image: Image) -> bool:
     """Whether the service's current spec or its canary uses the image."""
     used = (each.image_digest for spec in snapshot.specs_of(service) for each in image_users(spec.task))
     return not digests_of(image).isdisjoint(used)
@@ -138,25 +138,25 @@ def is_only_for_rollbacks(snapshot: Snapshot, image: Image) -> bool:
     """Whether services or stacks can roll back to the image, but neither their specs nor their tasks use it now."""
     services, revisions = services_of(snapshot, image), {each.id for each in revisions_of(snapshot, image)}
     is_released = any(map(snapshot.releases.with_image, digests_of(image)))
-    if not (services or is_released) or any(runs(snapshot, each, image) for each in services):
+    if not (services or is_released) or any(service_uses_image(snapshot, each, image) for each in services):
         return False
     tasks = (task for each in services for task in snapshot.tasks.of_service(each.id))
     return not any(is_live(task) and task.revision_id in revisions for task in tasks)
 
 
-def used_as(snapshot: Snapshot, image: Image) -> str:
+def name_in_use(snapshot: Snapshot, image: Image) -> str:
     """The name under which a revision or a release uses the image. Empty if none does."""
     return min((swarm_name(each) or tagged_name(each) for each in _references(snapshot, image)), default="")
 
 
-def kept_only_on(snapshot: Snapshot, node_ids: Set[str]) -> list[tuple[str, str]]:
+def images_only_on(snapshot: Snapshot, node_ids: Set[str]) -> list[tuple[str, str]]:
     """The name and the id of each image that would lose the last copy of a platform without these nodes.
 
     Expendable images, which are unused builds of deployments, are left out."""
     found = set()
     for image in (each for node_id in node_ids for each in table(snapshot).held_by(node_id) if not each.expendable):
         holders = ({each.node_id for each in variant.holders if each.confirmed} for variant in image.variants)
-        name = used_as(snapshot, image) or min((each.name for each in image.names), default="")
+        name = name_in_use(snapshot, image) or min((each.name for each in image.names), default="")
         if name and any(ids and ids <= node_ids for ids in holders):
             found.add((name, image.id))
     return sorted(found)

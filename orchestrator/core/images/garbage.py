@@ -28,7 +28,7 @@ class Garbage(NamedTuple):
     names: list[str]  # of the images that stay, as NAME:TAG
 
 
-def beyond_limits(snapshot: Snapshot, now: float) -> Garbage:
+def garbage_beyond_limits(snapshot: Snapshot, now: float) -> Garbage:
     """The images and names that exceed the limits at the wall-clock time `now`, even if the clean-up is delayed."""
     images = _expendable_beyond(snapshot, KEPT_EXPENDABLE, EXPENDABLE_AGE, now)
     going = {image.id for image in images}
@@ -67,4 +67,4 @@ def _expendable_since(image: Image) -> float:
 def _names_beyond(snapshot: Snapshot, image: Image, kept: int) -> set[str]:
     """The names that deployments gave the image, except the newest `kept` ones and those that a service uses."""
     deployed = [each.name for each in image.names if each.HasField("last_build")]
-    return {name for name in deployed[:-kept] if not catalog.users_of_name(snapshot, name)}
+    return {name for name in deployed[:-kept] if not catalog.services_using_name(snapshot, name)}

@@ -80,7 +80,7 @@ class ImageHolders:
             for digest in (*_digests(change.old), *_digests(change.new)):
                 self._touched.update(each.id for each in (images.get(digest), *images.with_variant(digest)) if each)
         elif isinstance(obj, Node) and images:
-            if _traits(change.old) != _traits(change.new):
+            if _holder_traits(change.old) != _holder_traits(change.new):
                 self._touched.update(self._short, (each.id for each in images.held_by(obj.id)))
             elif isinstance(change.old, Node) and change.old.description.images != obj.description.images:
                 reported = (images.with_variant(report.image_id) for report in obj.description.images)
@@ -99,7 +99,7 @@ class ImageHolders:
         due = {*self._short, *self._wakes, *images.ids()} if self._touched is None else self._touched
         due |= {id_ for id_, at in self._wakes.items() if at <= now}
         self._touched = set()
-        nodes = _Nodes(snapshot)
+        nodes = _HolderChooser(snapshot)
         changes: list[Change] = []
         expired = {each.id for each in garbage.expired_images(snapshot, now)[:MAX_EXPIRING]} if due else set()
         for id_ in sorted(due | expired):
@@ -110,7 +110,10 @@ class ImageHolders:
                 changes += decision.changes
                 if decision.wake_at is not None:
                     self._wakes[id_] = decision.wake_at
-                if any(len(_good(snapshot, variant)) < _wanted(snapshot, image) for variant in image.variants):
+                if any(
+                    len(_usable_holders(snapshot, variant)) < _wanted_holder_count(snapshot, image)
+                    for variant in image.variants
+                ):
                     self._short.add(id_)
         return changes
 
@@ -124,15 +127,15 @@ def can_hold(node: Node | None) -> bool:
     )
 
 
-def missing_holders(snapshot: Snapshot, image: Image, variant: ImageVariant) -> int:
+def missing_holder_count(snapshot: Snapshot, image: Image, variant: ImageVariant) -> int:
     """How many more nodes should keep the variant, as far as the swarm has nodes that could."""
     if image.expendable or not (image.used or image.names):
         return 0
-    able = list(islice(filter(can_hold, snapshot.nodes), _wanted(snapshot, image)))
-    return max(0, max(1, len(able)) - len(_good(snapshot, variant)))
+    able = list(islice(filter(can_hold, snapshot.nodes), _wanted_holder_count(snapshot, image)))
+    return max(0, max(1, len(able)) - len(_usable_holders(snapshot, variant)))
 
 
-class _Nodes:
+class _HolderChooser:
     """Finds new holders during one round. It ranks the nodes at most once."""
 
     def __init__(self, snapshot: Snapshot) -> None:
@@ -175,11 +178,11 @@ class _Nodes:
         return list({node.id: node for node in islice(fitting, CANDIDATES)}.values())
 
 
-def _decide(nodes: _Nodes, stored: Image, now: float, *, is_expired: bool) -> Decision:
+def _decide(nodes: _HolderChooser, stored: Image, now: float, *, is_expired: bool) -> Decision:
     image = copy_of(stored)
     image.used = catalog.is_used(nodes.snapshot, image)
     for variant in image.variants:
-        _set_holders(variant, list(_reported(nodes.snapshot, variant, now)))
+        _set_holders(variant, list(_holders_after_reports(nodes.snapshot, variant, now)))
     if not image.used and not any(holder.confirmed for variant in image.variants for holder in variant.holders):
         return Decision((Remove(kinds.IMAGE, image.id),))  # users removed the last copy, or its node
     expendable_at = _expendable_at(nodes.snapshot, image, was_needed=stored.used or stored.expendable)
@@ -188,7 +191,7 @@ def _decide(nodes: _Nodes, stored: Image, now: float, *, is_expired: bool) -> De
         image.expendable = False
         del image.names[:]
     if image.used or image.names:
-        wakes = [_arrange(nodes, image, variant, now) for variant in image.variants]
+        wakes = [_adjust_holders(nodes, image, variant, now) for variant in image.variants]
         wake_at = earliest([*wakes, garbage.expires_at(nodes.snapshot, image) if image.expendable else expendable_at])
     else:
         wake_at = seconds_of(image.meta.updated_at) + REMOVAL_DELAY
@@ -200,12 +203,12 @@ def _decide(nodes: _Nodes, stored: Image, now: float, *, is_expired: bool) -> De
 def _expendable_at(snapshot: Snapshot, image: Image, *, was_needed: bool) -> float | None:
     """When an image that a deployment has built becomes expendable. None if the image is needed, or if a user named it."""
     is_deployed = bool(image.names) and all(name.HasField("last_build") for name in image.names)
-    if not is_deployed or image.used or catalog.derived_from(snapshot, image):
+    if not is_deployed or image.used or catalog.images_built_on(snapshot, image):
         return None
     return 0.0 if was_needed else max(seconds_of(name.published_at) for name in image.names) + DEPLOY_TIMEOUT
 
 
-def _reported(snapshot: Snapshot, variant: ImageVariant, now: float) -> Iterator[ImageHolder]:
+def _holders_after_reports(snapshot: Snapshot, variant: ImageVariant, now: float) -> Iterator[ImageHolder]:
     """The variant's holders, updated from their nodes' reports, and without removed nodes.
 
     A holder that has lost the image becomes unconfirmed, so that it fetches the image again."""
@@ -221,10 +224,10 @@ def _reported(snapshot: Snapshot, variant: ImageVariant, now: float) -> Iterator
                 yield ImageHolder(node_id=node.id, since=timestamp(now))
 
 
-def _arrange(nodes: _Nodes, image: Image, variant: ImageVariant, now: float) -> float | None:  # noqa: C901
+def _adjust_holders(nodes: _HolderChooser, image: Image, variant: ImageVariant, now: float) -> float | None:  # noqa: C901
     """Adds and releases holders of the variant. Returns the wall-clock time of the next check, or None."""
-    snapshot, wanted = nodes.snapshot, _wanted(nodes.snapshot, image)
-    good = _good(snapshot, variant)[:wanted]
+    snapshot, wanted = nodes.snapshot, _wanted_holder_count(nodes.snapshot, image)
+    good = _usable_holders(snapshot, variant)[:wanted]
     if len(good) == wanted:
         settled_at = max(seconds_of(snapshot.nodes[each.node_id].status.since) for each in good) + SETTLE_DELAY
         if len(variant.holders) > wanted and now < settled_at:
@@ -236,7 +239,7 @@ def _arrange(nodes: _Nodes, image: Image, variant: ImageVariant, now: float) -> 
         return None
     if not catalog.live_holders(snapshot, variant):
         if image.used:
-            for node in nodes.likely(image, _ids(variant)):
+            for node in nodes.likely(image, _holder_ids(variant)):
                 if len(variant.holders) < MAX_HOLDERS:
                     variant.holders.add(node_id=node.id, since=timestamp(now))
         return None
@@ -247,7 +250,7 @@ def _arrange(nodes: _Nodes, image: Image, variant: ImageVariant, now: float) -> 
 
     for _ in range(wanted - len(good) - len(fetching())):
         zones = {zone_of(snapshot.nodes[each.node_id]) for each in (*good, *fetching())}
-        if (best := nodes.best(image, _ids(variant), zones)) is None:
+        if (best := nodes.best(image, _holder_ids(variant), zones)) is None:
             break
         stalled = [each for each in variant.holders if not each.confirmed and each not in fetching()]
         if stalled and len(variant.holders) >= MAX_HOLDERS:
@@ -256,15 +259,15 @@ def _arrange(nodes: _Nodes, image: Image, variant: ImageVariant, now: float) -> 
     return earliest(seconds_of(each.since) + FETCH_TIMEOUT for each in fetching())
 
 
-def _wanted(snapshot: Snapshot, image: Image) -> int:
-    return COPIES if image.used or catalog.derived_from(snapshot, image) else 1
+def _wanted_holder_count(snapshot: Snapshot, image: Image) -> int:
+    return COPIES if image.used or catalog.images_built_on(snapshot, image) else 1
 
 
-def _good(snapshot: Snapshot, variant: ImageVariant) -> list[ImageHolder]:
+def _usable_holders(snapshot: Snapshot, variant: ImageVariant) -> list[ImageHolder]:
     return [each for each in variant.holders if each.confirmed and can_hold(snapshot.nodes.get(each.node_id))]
 
 
-def _ids(variant: ImageVariant) -> set[str]:
+def _holder_ids(variant: ImageVariant) -> set[str]:
     return {holder.node_id for holder in variant.holders}
 
 
@@ -280,7 +283,7 @@ def _digests(obj: object) -> list[str]:
     return [each.image_digest for each in image_users(obj.spec.task)] if isinstance(obj, ServiceRevision) else []
 
 
-def _traits(obj: object) -> object:
+def _holder_traits(obj: object) -> object:
     """The properties of a node that decide whether it can keep or send images. None for other objects."""
     if not isinstance(obj, Node):
         return None

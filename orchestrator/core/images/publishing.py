@@ -21,7 +21,7 @@ MAX_VARIANTS = 16
 
 def checked_names(snapshot: Snapshot, references: Sequence[str]) -> list[str]:
     """The references as NAME:TAG. Raises InvalidArgument, and FailedPrecondition if the swarm cannot publish them."""
-    if references and not catalog.takes_names(snapshot):
+    if references and not catalog.can_publish_names(snapshot):
         raise FailedPrecondition("names without a registry mean the swarm's default registry; push the image there")
     for reference in references:
         if not swarm_name(reference) or parse_image_reference(reference).digest:
@@ -54,7 +54,7 @@ def image_of(variants: Sequence[ImageVariant]) -> Image:
     return Image(id=digest_of(index), index=index, variants=ordered)
 
 
-def own_bases(snapshot: Snapshot, image_ids: Collection[str]) -> list[str]:
+def base_digests(snapshot: Snapshot, image_ids: Collection[str]) -> list[str]:
     """The digests of the swarm's images that have these variants, for `Image.bases`."""
     return sorted({image.id for id_ in image_ids for image in catalog.table(snapshot).with_variant(id_)})
 
@@ -72,13 +72,13 @@ def publish(
         raise ResourceExhausted(
             f"the swarm has {MAX_IMAGES} images, which is the limit; remove unused ones with `swarmctl image rm`"
         )
-    image = _without(stored or offered, names)
+    image = _without_names(stored or offered, names)
     image.expendable = False
     if offered.bases:
         image.bases[:] = offered.bases
     for name in names:
         image.names.add(name=name, published_at=timestamp(now), last_build=build)
-    image = _without(image, garbage.surplus_names(snapshot, image) - set(names))
+    image = _without_names(image, garbage.surplus_names(snapshot, image) - set(names))
     if len(image.names) > MAX_NAMES:
         raise ResourceExhausted(f"an image has at most {MAX_NAMES} names; remove some with `swarmctl image rm`")
     for variant, source in zip(image.variants, offered.variants, strict=True):
@@ -91,7 +91,7 @@ def publish(
     earlier = {each.id: each for name in names for each in images.named(name) if each.id != image.id}
     return [
         Create(image) if stored is None else Update(image),
-        *(Update(_without(each, names)) for each in earlier.values()),
+        *(Update(_without_names(each, names)) for each in earlier.values()),
     ]
 
 
@@ -122,7 +122,7 @@ def hiding_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
     warnings = []
     for name in names:
         containers = {
-            service.spec.name: service.spec.task.container for service in catalog.users_of_name(snapshot, name)
+            service.spec.name: service.spec.task.container for service in catalog.services_using_name(snapshot, name)
         }
         outside = sorted(user for user, each in containers.items() if each.image_digest and not each.image_in_swarm)
         if outside and catalog.by_name(snapshot, name) is None:
@@ -137,7 +137,7 @@ def unpinned_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
     """Warns of services that use the names without a digest. Nodes do not fetch the swarm's image for them."""
     warnings = []
     for name in names:
-        specs = (service.spec for service in catalog.users_of_name(snapshot, name))
+        specs = (service.spec for service in catalog.services_using_name(snapshot, name))
         if users := sorted(spec.name for spec in specs if not spec.task.container.image_digest):
             noun, example = ("services", "SERVICE") if len(users) > 1 else ("service", users[0])
             warnings.append(
@@ -147,7 +147,7 @@ def unpinned_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
     return warnings
 
 
-def named(snapshot: Snapshot, reference: str) -> Image:
+def find_image(snapshot: Snapshot, reference: str) -> Image:
     """The swarm's image with this name. Raises NotFound, InvalidArgument."""
     image = catalog.by_name(snapshot, reference)
     if image is None:
@@ -157,9 +157,11 @@ def named(snapshot: Snapshot, reference: str) -> Image:
 
 def unpublish(snapshot: Snapshot, reference: str, *, force: bool) -> list[Change]:
     """Removes a name. Raises NotFound, and InUse if services use it, unless forced."""
-    image, name = named(snapshot, reference), swarm_name(reference)
+    image, name = find_image(snapshot, reference), swarm_name(reference)
     users = sorted(
-        each.spec.name for each in catalog.users_of_name(snapshot, name) if each.spec.task.container.image_in_swarm
+        each.spec.name
+        for each in catalog.services_using_name(snapshot, name)
+        if each.spec.task.container.image_in_swarm
     )
     if users and not force:
         noun, pronoun = ("services", "them") if len(users) > 1 else ("service", "it")
@@ -167,10 +169,10 @@ def unpublish(snapshot: Snapshot, reference: str, *, force: bool) -> list[Change
             f'image "{name}" is used by the {noun} {some_of(users)}; remove or update '
             f"{pronoun} first, or use --force to remove only the name"
         )
-    return [Update(_without(image, [name]))]
+    return [Update(_without_names(image, [name]))]
 
 
-def _without(image: Image, names: Collection[str]) -> Image:
+def _without_names(image: Image, names: Collection[str]) -> Image:
     changed = copy_of(image)
     del changed.names[:]
     changed.names.extend(each for each in image.names if each.name not in names)

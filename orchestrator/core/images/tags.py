@@ -23,7 +23,7 @@ MAX_ERROR = 500  # characters
 _FAILURES = (stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_ROLLED_BACK)
 
 
-def followed(snapshot: Snapshot, spec: SourceSpec) -> dict[str, list[Service]]:
+def services_by_followed_tag(snapshot: Snapshot, spec: SourceSpec) -> dict[str, list[Service]]:
     """The stack's services whose image tags the source polls, grouped by image.
 
     Only tags that were resolved in a registry are polled, because no others can point to a new digest there."""
@@ -59,7 +59,7 @@ def note_poll(
     is_synced = status.images_generation != source.spec.images.generation
     status.images_generation = source.spec.images.generation
     del status.images[:]
-    for name, services in followed(snapshot, source.spec).items():
+    for name, services in services_by_followed_tag(snapshot, source.spec).items():
         if (digest := polled.get(name)) is None:
             continue  # the service has got this image since the poll
         image = known.get(name, FollowedImage(name=name))

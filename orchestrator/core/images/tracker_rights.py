@@ -23,14 +23,16 @@ from orchestrator.core.images import catalog
 from orchestrator.core.store import Snapshot
 
 
-def may_have(snapshot: Snapshot, node: Node, digest: str, *, permitted: bool) -> bool:
+def may_fetch_image(snapshot: Snapshot, node: Node, digest: str, *, permitted: bool) -> bool:
     """Whether the node may fetch the image. It may fetch the images of its tasks, and those that it must keep.
 
     A manager may fetch all of the swarm's own images. So may a `permitted` worker, which pulls or builds for an
     administrator."""
     if catalog.by_digest(snapshot, digest) is not None and (permitted or node.role == NODE_ROLE_MANAGER):
         return True
-    return catalog.may_fetch(snapshot, node.id, digest) or any(True for _ in _tasks_with(snapshot, node, digest))
+    return catalog.is_chosen_holder(snapshot, node.id, digest) or any(
+        True for _ in _tasks_using_image(snapshot, node, digest)
+    )
 
 
 def likely_holders(snapshot: Snapshot, node: Node, digest: str, service_ids: Iterable[str] = ()) -> set[str]:
@@ -39,14 +41,16 @@ def likely_holders(snapshot: Snapshot, node: Node, digest: str, service_ids: Ite
     These are the services of its tasks, and those with the `service_ids`."""
     found = {
         task.node_id
-        for service_id in {*service_ids, *(task.service_id for task in _tasks_with(snapshot, node, digest))}
+        for service_id in {*service_ids, *(task.service_id for task in _tasks_using_image(snapshot, node, digest))}
         for task in snapshot.tasks.of_service(service_id)
-        if TASK_STATE_READY <= task.status.state <= TASK_STATE_RUNNING and digest in _pinned(snapshot, task)
+        if TASK_STATE_READY <= task.status.state <= TASK_STATE_RUNNING and digest in _pinned_digests(snapshot, task)
     }
-    return {each.id for each in map(snapshot.nodes.get, found) if each is not None and is_alike(each, node)}
+    return {
+        each.id for each in map(snapshot.nodes.get, found) if each is not None and has_same_architecture(each, node)
+    }
 
 
-def is_alike(one: Node, other: Node) -> bool:
+def has_same_architecture(one: Node, other: Node) -> bool:
     """Whether both nodes have the same architecture, so that they choose the same entry of an image index."""
     return one.description.architecture == other.description.architecture
 
@@ -64,19 +68,19 @@ def variant_for(snapshot: Snapshot, node: Node, digest: str) -> ImageVariant | N
     return min(fitting, key=lambda each: each.platform.architecture != native, default=None)
 
 
-def with_indexes(snapshot: Snapshot, digest: str) -> set[str]:
+def digest_and_its_indexes(snapshot: Snapshot, digest: str) -> set[str]:
     """The digest, and the digests of the swarm's multi-platform images that contain it."""
     return {digest, *(image.id for image in catalog.table(snapshot).with_variant(digest))}
 
 
-def _tasks_with(snapshot: Snapshot, node: Node, digest: str) -> Iterator[Task]:
+def _tasks_using_image(snapshot: Snapshot, node: Node, digest: str) -> Iterator[Task]:
     """The node's unfinished tasks that are pinned to the digest, or to an index of the swarm that lists it."""
-    digests = with_indexes(snapshot, digest)
+    digests = digest_and_its_indexes(snapshot, digest)
     for task in snapshot.tasks.on_node(node.id):
-        if task.status.state < TASK_STATE_COMPLETE and _pinned(snapshot, task) & digests:
+        if task.status.state < TASK_STATE_COMPLETE and _pinned_digests(snapshot, task) & digests:
             yield task
 
 
-def _pinned(snapshot: Snapshot, task: Task) -> set[str]:
+def _pinned_digests(snapshot: Snapshot, task: Task) -> set[str]:
     revision = snapshot.revisions.get(task.revision_id)
     return set() if revision is None else {each.image_digest for each in image_users(revision.spec.task)} - {""}

@@ -50,11 +50,11 @@ def violations(snapshot: Snapshot, uses: Iterable[ImageUse]) -> Iterator[tuple[I
     if not has_rules(snapshot):
         return
     for use in dict.fromkeys(uses):
-        if (rule := rule_of(snapshot, use.image)) and not is_signed(known := _known(snapshot, use, rule)):
+        if (rule := rule_of(snapshot, use.image)) and not is_signed(known := _stored_verification(snapshot, use, rule)):
             yield use, rule, known
 
 
-def _known(snapshot: Snapshot, use: ImageUse, rule: TrustRuleSpec) -> Verification:
+def _stored_verification(snapshot: Snapshot, use: ImageUse, rule: TrustRuleSpec) -> Verification:
     if not use.is_verifiable:
         return Verification(result=Verification.RESULT_OWN_IMAGE if use.in_swarm else Verification.RESULT_UNPINNED)
     stored = snapshot.table(kinds.VERIFIED_IMAGE).get(id_of(snapshot, use))
@@ -65,7 +65,7 @@ def _known(snapshot: Snapshot, use: ImageUse, rule: TrustRuleSpec) -> Verificati
 
 def check_trust(snapshot: Snapshot, changes: Iterable[Change]) -> None:
     """Raises PermissionDenied if the changes would start an image against an enforced rule."""
-    for use, rule, known in violations(snapshot, added_by(snapshot, changes)):
+    for use, rule, known in violations(snapshot, images_added_by(snapshot, changes)):
         enforce(rule, use.image, known)
 
 
@@ -73,7 +73,7 @@ def uses_of(task: TaskSpec, service_id: str) -> list[ImageUse]:
     return [ImageUse(each.image, each.image_digest, each.image_in_swarm, service_id) for each in image_users(task)]
 
 
-def added_to(service: Service | None, task: TaskSpec) -> list[ImageUse]:
+def images_added_to(service: Service | None, task: TaskSpec) -> list[ImageUse]:
     """The images of `task` that the service does not use yet.
 
     If the task spec changes, an image without a digest is always returned, because its tag may mean another image
@@ -85,30 +85,30 @@ def added_to(service: Service | None, task: TaskSpec) -> list[ImageUse]:
     return [use for use in uses_of(task, service.id) if not use.digest or use not in present]
 
 
-def added_by_specs(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> list[ImageUse]:
+def images_added_by_specs(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> list[ImageUse]:
     """The images that these specs would add to the stored services with the same names."""
     stored = {each.spec.name: each for each in snapshot.services if not each.removing}
-    return [use for spec in specs for use in added_to(stored.get(spec.name), spec.task)]
+    return [use for spec in specs for use in images_added_to(stored.get(spec.name), spec.task)]
 
 
-def added_by(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[ImageUse]:
+def images_added_by(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[ImageUse]:
     for change in changes:
         match change:
             case Create(Service() as service) | Update(Service() as service):
-                yield from added_to(snapshot.services.get(service.id), service.spec.task)
+                yield from images_added_to(snapshot.services.get(service.id), service.spec.task)
             case Create(ServiceRevision() as revision):  # a canary is not in its service's spec
-                yield from added_to(snapshot.services.get(revision.service_id), revision.spec.task)
+                yield from images_added_to(snapshot.services.get(revision.service_id), revision.spec.task)
             case Create(Plugin() as plugin) | Update(Plugin() as plugin):
                 before = snapshot.get(kinds.PLUGIN, plugin.id) or Plugin()
-                if _of_plugin(plugin) != _of_plugin(before) or plugin.spec.enabled > before.spec.enabled:
-                    yield _of_plugin(plugin)
+                if _plugin_image(plugin) != _plugin_image(before) or plugin.spec.enabled > before.spec.enabled:
+                    yield _plugin_image(plugin)
 
 
-def _of_plugin(plugin: Plugin) -> ImageUse:
+def _plugin_image(plugin: Plugin) -> ImageUse:
     return ImageUse(plugin.spec.image, plugin.spec.image_digest)
 
 
-def running(snapshot: Snapshot) -> Iterator[tuple[str, str, list[ImageUse]]]:
+def running_images(snapshot: Snapshot) -> Iterator[tuple[str, str, list[ImageUse]]]:
     """Yields the kind, the name and the images of each service and of each enabled plugin."""
     for service in snapshot.services:
         if not service.removing:
@@ -118,12 +118,12 @@ def running(snapshot: Snapshot) -> Iterator[tuple[str, str, list[ImageUse]]]:
             yield "service", service.spec.name, uses
     for plugin in snapshot.table(kinds.PLUGIN):
         if plugin.spec.enabled:
-            yield "plugin", plugin.spec.name, [_of_plugin(plugin)]
+            yield "plugin", plugin.spec.name, [_plugin_image(plugin)]
 
 
-def needed(snapshot: Snapshot) -> Iterator[ImageUse]:
+def needed_images(snapshot: Snapshot) -> Iterator[ImageUse]:
     """The images that run, and then those to which a rollback can return."""
-    for _, _, uses in running(snapshot):
+    for _, _, uses in running_images(snapshot):
         yield from uses
     for revision in snapshot.revisions:
         yield from uses_of(revision.spec.task, revision.service_id)

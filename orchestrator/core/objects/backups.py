@@ -13,7 +13,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.backups.schedule import Subject, obstacle, repository, subjects
+from orchestrator.core.volumes.backups.schedule import Subject, backup_subjects, repository, why_backup_cannot_start
 from orchestrator.core.volumes.homes import is_lost
 
 
@@ -22,14 +22,18 @@ def check_secret(snapshot: Snapshot, plan: types.BackupPlan) -> None:
     if plan.target:
         secret = repository(snapshot, plan).secret
         credentials(plan, secret)
-        if not (is_text(secret) or _user_of(snapshot, plan.secret)):  # a secret that is in use keeps its password
+        if not (
+            is_text(secret) or _backup_subject_using(snapshot, plan.secret)
+        ):  # a secret that is in use keeps its password
             check_encoding(plan.secret, secret)
 
 
-def _user_of(snapshot: Snapshot, secret: str) -> Subject | None:
+def _backup_subject_using(snapshot: Snapshot, secret: str) -> Subject | None:
     """A volume, a pattern or the swarm itself whose backups need the secret. A pattern is returned as a `Volume`."""
     patterns = (types.Volume(spec=each.spec) for each in snapshot.table(kinds.VOLUME_PATTERN))
-    return next((each for each in chain(patterns, subjects(snapshot)) if each.spec.backups.secret == secret), None)
+    return next(
+        (each for each in chain(patterns, backup_subjects(snapshot)) if each.spec.backups.secret == secret), None
+    )
 
 
 def check_swarm_plan(snapshot: Snapshot, old: types.ClusterSpec, new: types.ClusterSpec, peer: Peer) -> None:
@@ -45,17 +49,17 @@ def check_swarm_plan(snapshot: Snapshot, old: types.ClusterSpec, new: types.Clus
 
 def check_secret_removal(snapshot: Snapshot, secret: types.Secret) -> None:
     """Raises InUse if backups need the secret."""
-    if subject := _user_of(snapshot, secret.spec.name):
+    if subject := _backup_subject_using(snapshot, secret.spec.name):
         raise InUse(
-            f'secret "{secret.spec.name}" is used by backups; end them first: {_update(subject)} --backup-to none'
+            f'secret "{secret.spec.name}" is used by backups; end them first: {_update_command(subject)} --backup-to none'
         )
 
 
 def check_secret_update(snapshot: Snapshot, old: types.FileSpec, new: types.FileSpec) -> None:
     """Refuses content that would lock the swarm out of its backups. Raises InvalidArgument, FailedPrecondition."""
-    if _user_of(snapshot, old.name) and is_text(old.data):
+    if _backup_subject_using(snapshot, old.name) and is_text(old.data):
         check_encoding(old.name, new.data)
-    for subject in subjects(snapshot):
+    for subject in backup_subjects(snapshot):
         plan, status = subject.spec.backups, subject.backup
         if plan.secret != old.name or new.data == old.data:
             continue
@@ -69,11 +73,11 @@ def check_secret_update(snapshot: Snapshot, old: types.FileSpec, new: types.File
             raise FailedPrecondition(
                 f'secret "{old.name}" keeps its content: another RESTIC_PASSWORD cannot open the backups in {plan.target}. '
                 f"{quotes}To change it, run `restic key add` on each repository, create another secret, and then: "
-                f"{_update(subject)} --backup-secret SECRET"
+                f"{_update_command(subject)} --backup-secret SECRET"
             )
 
 
-def _update(subject: Subject) -> str:
+def _update_command(subject: Subject) -> str:
     return (
         f"swarmctl volume update {quote(subject.spec.name)}"
         if isinstance(subject, types.Volume)
@@ -81,7 +85,7 @@ def _update(subject: Subject) -> str:
     )
 
 
-def backed_up(snapshot: Snapshot, name: str) -> types.Volume:
+def volume_with_backups(snapshot: Snapshot, name: str) -> types.Volume:
     """The volume of this name. Raises FailedPrecondition unless it has scheduled backups."""
     volume = snapshot.table(kinds.VOLUME).by_name(name)
     if volume is None or not volume.spec.backups.target:
@@ -94,16 +98,16 @@ def backed_up(snapshot: Snapshot, name: str) -> types.Volume:
 
 def request_backup(snapshot: Snapshot, name: str) -> list[Change]:
     """The change that asks for a backup of the volume now. Raises FailedPrecondition."""
-    changed = copy_of(backed_up(snapshot, name))
+    changed = copy_of(volume_with_backups(snapshot, name))
     if is_on_standby(snapshot.cluster) or is_lost(snapshot, changed) or changed.home.conflict:
-        raise FailedPrecondition(f'volume "{name}" cannot be backed up: {obstacle(snapshot, changed)}')
+        raise FailedPrecondition(f'volume "{name}" cannot be backed up: {why_backup_cannot_start(snapshot, changed)}')
     changed.backup.requested += 1
     return [Update(changed)]
 
 
-def rewound(snapshot: Snapshot, name: str, rewind: types.Rewind) -> list[Change]:
+def record_rewind(snapshot: Snapshot, name: str, rewind: types.Rewind) -> list[Change]:
     """The change that records that the volume was restored from a backup. Raises FailedPrecondition."""
-    changed = copy_of(backed_up(snapshot, name))
+    changed = copy_of(volume_with_backups(snapshot, name))
     changed.rewind.CopyFrom(rewind)
     if node := snapshot.nodes.get(changed.home.node_id):  # it has read the repository, so that has not stayed behind
         changed.backup.node_id, changed.backup.node_name = node.id, node_name(node)

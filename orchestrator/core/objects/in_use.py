@@ -9,8 +9,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.core.services.failure_actions import rollback_target
-from orchestrator.core.services.revisions import replaces
-from orchestrator.core.services.verdicts import is_held_back
+from orchestrator.core.services.revisions import requires_new_tasks
+from orchestrator.core.services.verdicts import is_stuck_in_paused_update
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
 from orchestrator.stacks.states import has_ever_served, has_outcome
@@ -56,7 +56,7 @@ def check_removable(snapshot: Snapshot, what: str, uses: Uses, stack: str = "") 
             )
 
 
-def closed_rollbacks(snapshot: Snapshot, what: str, uses: Uses) -> Iterator[str]:
+def blocked_rollback_warnings(snapshot: Snapshot, what: str, uses: Uses) -> Iterator[str]:
     """Yields a warning if the next rollback of a service would need the object that is being removed."""
     previous = ((each.spec.name, snapshot.revisions.get(each.previous_revision_id)) for each in snapshot.services)
     if names := sorted(name for name, revision in previous if revision and uses(revision.spec)):
@@ -71,11 +71,11 @@ def _is_updating(snapshot: Snapshot, service: types.Service) -> bool:
     if is_job(service.spec) or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
         return False
     if state != types.UPDATE_STATE_UNSPECIFIED:
-        is_paused = state == types.UPDATE_STATE_PAUSED and is_held_back(snapshot, service)
+        is_paused = state == types.UPDATE_STATE_PAUSED and is_stuck_in_paused_update(snapshot, service)
         return is_paused or state == types.UPDATE_STATE_UPDATING
     ids = {task.revision_id for task in snapshot.tasks.of_service(service.id) if is_wanted(task)}
     older = filter(None, map(snapshot.revisions.get, ids - {service.revision_id}))
-    return any(replaces(snapshot.revisions[service.revision_id], each) for each in older)
+    return any(requires_new_tasks(snapshot.revisions[service.revision_id], each) for each in older)
 
 
 def _specs_of(snapshot: Snapshot, release: Release) -> Iterator[types.ServiceSpec]:

@@ -7,7 +7,7 @@ from swarm.network.subnets import is_summary
 from swarm.specs.containers.stopping import stop_timeout
 from swarm.v1 import types_pb2
 
-from orchestrator.core.allocator.hosts import networks_of, node_within
+from orchestrator.core.allocator.hosts import first_node_in_subnet, networks_of
 from orchestrator.core.allocator.networks import is_encrypted
 from orchestrator.core.objects.encryption import check_encrypted_network
 from orchestrator.core.objects.in_use import check_removable
@@ -29,7 +29,7 @@ def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSo
     check_encrypted_network(snapshot, spec)
     if spec.subnet:
         subnet = parse_subnet("subnet", spec.subnet)
-        if (within := node_within(subnet, snapshot.nodes)) is not None:
+        if (within := first_node_in_subnet(subnet, snapshot.nodes)) is not None:
             node, address = within
             raise InvalidArgument(
                 f'subnet: network "{spec.name}": {spec.subnet} has the address {address} of node '
@@ -79,7 +79,7 @@ def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: boo
                 raise InUse(
                     f'network "{name}": container "{container}" on node "{node_name(node)}" uses it; remove it first'
                 )
-    _check_left(snapshot, network)
+    _check_no_tasks_attached(snapshot, network)
     return [Remove(kinds.NETWORK, network.id)]
 
 
@@ -87,7 +87,7 @@ class _StillLeaving(InUse):
     """The network cannot be removed yet, only because stopping tasks on live nodes are still attached to it."""
 
 
-def _check_left(snapshot: Snapshot, network: types_pb2.Network) -> None:
+def _check_no_tasks_attached(snapshot: Snapshot, network: types_pb2.Network) -> None:
     tasks, name = list(snapshot.tasks.on_network(network.id)), network.spec.name
     for task in tasks:
         node = snapshot.nodes.get(task.node_id)
@@ -102,7 +102,7 @@ def _check_left(snapshot: Snapshot, network: types_pb2.Network) -> None:
         )
 
 
-def time_to_leave(snapshot: Snapshot, network: types_pb2.Network) -> float:
+def seconds_until_removable(snapshot: Snapshot, network: types_pb2.Network) -> float:
     """Seconds that the network's last tasks may take to stop. 0 if it has none, or if something else prevents its removal."""
     try:
         remove_network(snapshot, network)

@@ -26,7 +26,7 @@ from orchestrator.core.identity.users.logins import lock_out
 from orchestrator.core.identity.users.rights import users_of
 from orchestrator.core.objects import backups, logins, sources, teams
 from orchestrator.core.objects import volumes as declarations
-from orchestrator.core.objects.in_use import Uses, check_removable, closed_rollbacks
+from orchestrator.core.objects.in_use import Uses, blocked_rollback_warnings, check_removable
 from orchestrator.core.queries.lookup import find
 from orchestrator.core.services.secret_variables import check_new_content
 from orchestrator.core.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
@@ -100,7 +100,7 @@ PLAIN: dict[Kind[Any], Checks] = {
         update=lambda snapshot, _, spec: backups.check_secret(snapshot, spec.backups),
     ),
     kinds.SOURCE: Checks(
-        spec=check_source_spec, creation=sources.check_new, completion=sources.complete, update=sources.check_update
+        spec=check_source_spec, creation=sources.check_new, completion=sources.set_team, update=sources.check_update
     ),
     kinds.TEAM: Checks(
         check_team_name,
@@ -181,10 +181,12 @@ def update_on_request(
 
 def removal_warnings(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Iterator[str]:
     if STACK_LABEL not in obj.spec.labels:  # the releases of a stack keep its own objects
-        yield from closed_rollbacks(snapshot, f'{kind.name} "{obj.spec.name}"', _users(snapshot, kind, obj))
+        yield from blocked_rollback_warnings(
+            snapshot, f'{kind.name} "{obj.spec.name}"', _usage_test(snapshot, kind, obj)
+        )
 
 
-def _users(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Uses:
+def _usage_test(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Uses:
     keys = {(kind, version.id) for version in snapshot.table(kind).versions(obj.spec.name)}
 
     def uses(spec: ServiceSpec) -> bool:
@@ -198,7 +200,7 @@ def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]
     """Removes all versions of an object, and the objects that depend on it.
 
     Raises InUse, and what the kind's `removal` check raises."""
-    versions, uses = snapshot.table(kind).versions(obj.spec.name), _users(snapshot, kind, obj)
+    versions, uses = snapshot.table(kind).versions(obj.spec.name), _usage_test(snapshot, kind, obj)
     check_removable(snapshot, f'{kind.name} "{obj.spec.name}"', uses, obj.spec.labels.get(STACK_LABEL, ""))
     PLAIN[kind].removal(snapshot, obj)
     return [Remove(*kinds.key_of(each)) for each in (*versions, *PLAIN[kind].dependents(snapshot, obj))]

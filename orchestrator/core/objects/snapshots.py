@@ -49,10 +49,10 @@ def plan_snapshots(snapshot: Snapshot, release: Release) -> SnapshotPlan:
         name for name, spec in {each.name: each for each in specs}.items() if label_of(spec, SNAPSHOT_LABEL) is False
     }
     writers = [spec for spec in specs if spec.name not in skipped]
-    volumes = dict(each for spec in writers for each in _written(snapshot, spec))
+    volumes = dict(each for spec in writers for each in _written_volumes(snapshot, spec))
     requests: dict[str, CloneVolumesRequest] = {}
     for volume in sorted(name for name, is_local in volumes.items() if is_local):
-        for node in _nodes_with(snapshot, volume):
+        for node in _nodes_to_snapshot(snapshot, volume):
             _check_node(node, volume)
             request = requests.setdefault(node.id, CloneVolumesRequest(stack=release.stack, are_snapshots=True))
             request.volumes.add(source=volume, name=superseded_volume(volume, release.snapshots.at.seconds))
@@ -67,7 +67,7 @@ def plan_snapshots(snapshot: Snapshot, release: Release) -> SnapshotPlan:
     return SnapshotPlan(requests, warnings)
 
 
-def _written(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[tuple[str, bool]]:
+def _written_volumes(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[tuple[str, bool]]:
     """The names of the volumes that the service writes to, with placeholders filled in, and whether each is local."""
     tasks = [task for service in snapshot.services.named(spec.name) for task in snapshot.tasks.of_service(service.id)]
     values = [values_of(task, spec, node.description) for task in tasks if (node := snapshot.nodes.get(task.node_id))]
@@ -79,7 +79,7 @@ def _written(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[tuple[str,
             yield name, is_directory(mount.volume.spec, declared.spec)
 
 
-def _nodes_with(snapshot: Snapshot, volume: str) -> list[types.Node]:
+def _nodes_to_snapshot(snapshot: Snapshot, volume: str) -> list[types.Node]:
     """The nodes that have the current files of the volume, or run a task that uses it.
 
     A node may run a task before it has reported the volume."""

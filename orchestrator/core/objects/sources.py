@@ -3,14 +3,14 @@
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
 from swarm.v1.sources_pb2 import Source, SourceSpec
 
-from orchestrator.core.images.tags import followed
+from orchestrator.core.images.tags import services_by_followed_tag
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.teams.builds import limited_memory
+from orchestrator.core.teams.builds import build_memory_limit
 from orchestrator.core.teams.sources import owner_id
 from orchestrator.validation.capacity import MAX_SOURCES
 
 
-def complete(snapshot: Snapshot, source: Source) -> None:
+def set_team(snapshot: Snapshot, source: Source) -> None:
     source.team_id = owner_id(snapshot, source.spec.name)
 
 
@@ -36,7 +36,9 @@ def check_update(snapshot: Snapshot, stored: SourceSpec, spec: SourceSpec) -> No
 def _check_images(snapshot: Snapshot, spec: SourceSpec) -> None:
     if not spec.HasField("images"):
         return
-    names = {service.spec.name for services in followed(snapshot, spec).values() for service in services}
+    names = {
+        service.spec.name for services in services_by_followed_tag(snapshot, spec).values() for service in services
+    }
     for name in spec.images.services:
         if f"{spec.name}_{name}" not in names:
             raise FailedPrecondition(f'stack "{spec.name}" has no service "{name}" with a tag of a registry')
@@ -51,4 +53,4 @@ def _check_for_team(snapshot: Snapshot, spec: SourceSpec) -> None:
         raise InvalidArgument(
             f'allowed: stack "{spec.name}" has the rights of its team; use `swarmctl team update --allow-add`'
         )
-    limited_memory(snapshot, team.spec, spec.build_memory_bytes, "--build-memory")
+    build_memory_limit(snapshot, team.spec, spec.build_memory_bytes, "--build-memory")

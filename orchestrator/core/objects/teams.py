@@ -10,7 +10,7 @@ from swarm.specs.images.references import swarm_name
 from swarm.specs.teams.ownership import name_matcher, owns_name, prefixes_of
 from swarm.v1.teams_pb2 import TeamSpec
 
-from orchestrator.core.images.catalog import takes_names
+from orchestrator.core.images.catalog import can_publish_names
 from orchestrator.core.store import Snapshot
 
 
@@ -25,7 +25,7 @@ def check_update(snapshot: Snapshot, stored: TeamSpec, spec: TeamSpec) -> None:
 
 
 def _check_prefixes(snapshot: Snapshot, team: TeamSpec, prefixes: set[str]) -> None:
-    if not (prefixes and takes_names(snapshot)):
+    if not (prefixes and can_publish_names(snapshot)):
         return
     is_prefixed = name_matcher(sorted(prefixes))
     for service in snapshot.services:

@@ -15,7 +15,7 @@ from orchestrator.core.objects.in_use import check_unused
 from orchestrator.core.services.references import check_driver
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.single_writers import check_declaration
-from orchestrator.core.volumes.slots import local_volumes, primaries_of
+from orchestrator.core.volumes.slots import local_volumes, nodes_last_using_volume
 from orchestrator.core.volumes.usage import mounts_volume
 
 MAX_PATTERNS = 100  # the leader compares each volume with all of them
@@ -76,7 +76,7 @@ def check_one_primary(snapshot: Snapshot, name: str) -> None:
         node_id
         for service in snapshot.services
         if any(source == name or "{{" in source for source in local_volumes(snapshot, service.spec.task))
-        for node_id in primaries_of(snapshot, service, name)
+        for node_id in nodes_last_using_volume(snapshot, service, name)
     }
     if len(primaries) > 1:
         nodes = " and ".join(sorted(map(snapshot.nodes.name_of, primaries)))

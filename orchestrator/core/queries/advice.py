@@ -20,15 +20,15 @@ def origin_of(snapshot: Snapshot, labels: Mapping[str, str]) -> Origin:
     return Origin(stack, is_followed=True, is_paused=source.spec.paused)
 
 
-def reference(snapshot: Snapshot, node: Node) -> str:
+def node_reference(snapshot: Snapshot, node: Node) -> str:
     """How advice names the node: by its name if that means no other node, else by its id."""
     name = node_name(node)
     return node.id if name in snapshot.nodes else node_word(node, snapshot.nodes.named(name))
 
 
-def references(snapshot: Snapshot, node_ids: Iterable[str]) -> str:
+def node_references(snapshot: Snapshot, node_ids: Iterable[str]) -> str:
     """The names of the nodes as a list for a sentence of advice. A removed node appears with its id."""
-    return some_of(sorted(reference(snapshot, snapshot.nodes.get(id_) or Node(id=id_)) for id_ in node_ids))
+    return some_of(sorted(node_reference(snapshot, snapshot.nodes.get(id_) or Node(id=id_)) for id_ in node_ids))
 
 
 def reported_advice(snapshot: Snapshot, node: Node, advice: str) -> str:
@@ -37,4 +37,4 @@ def reported_advice(snapshot: Snapshot, node: Node, advice: str) -> str:
     Workers are not trusted, so their advice is shown as a quotation, unless it is one of the known standard texts."""
     if node.role == NODE_ROLE_MANAGER or advice in ("", FREE_SPACE, SHORTEN):
         return advice
-    return f"node {reference(snapshot, node)} advises: {quotation(advice)}"
+    return f"node {node_reference(snapshot, node)} advises: {quotation(advice)}"

@@ -26,12 +26,12 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.queries.pods import listed_sidecars, pod_of_task, whole_pod
+from orchestrator.core.queries.pods import listed_sidecars, merged_pod_revision, pod_revision_of
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.restarts import restart_at
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.store import Snapshot
-from orchestrator.core.store.states import holds_place
+from orchestrator.core.store.states import holds_node_resources
 from orchestrator.core.store.task_table import slot_key
 
 
@@ -45,7 +45,7 @@ class Claim:
     is_whole: bool  # False while a sidecar still holds its part
 
 
-def claim_of(snapshot: Snapshot, exited: Task) -> Claim | None:
+def claim_of_exited(snapshot: Snapshot, exited: Task) -> Claim | None:
     """The resources and ports that an exited task keeps on its node.
 
     None if the task had neither reservations nor host ports, or if it has low priority, as in a clone."""
@@ -53,7 +53,7 @@ def claim_of(snapshot: Snapshot, exited: Task) -> Claim | None:
         return None
     sidecars = listed_sidecars(snapshot, exited).values()
     stopped = [each for each in sidecars if not _still_runs(snapshot, each.service_id, exited)]
-    resources = whole_pod(revision, stopped).spec.task.reservations
+    resources = merged_pod_revision(revision, stopped).spec.task.reservations
     if not (resources.ByteSize() or exited.host_ports) or has_low_priority(snapshot, exited.service_name):
         return None
     return Claim(exited, resources, list(port_keys(exited.host_ports)), len(stopped) == len(sidecars))
@@ -61,15 +61,15 @@ def claim_of(snapshot: Snapshot, exited: Task) -> Claim | None:
 
 def _still_runs(snapshot: Snapshot, sidecar_id: str, partner: Task) -> bool:
     slot = snapshot.tasks.in_slot(sidecar_id, slot_key(partner))
-    return any(task.partner_id == partner.id and holds_place(task) for task in slot)
+    return any(task.partner_id == partner.id and holds_node_resources(task) for task in slot)
 
 
-def claim_for(snapshot: Snapshot, successor: Task) -> Claim | None:
+def claim_for_successor(snapshot: Snapshot, successor: Task) -> Claim | None:
     """The resources and ports that the slot of an unplaced task keeps for it on the previous task's node.
 
     None if the slot keeps nothing, or if the previous task has not exited and so still holds them itself."""
     last = None if successor.opens_slot else last_placed(snapshot, successor)
-    return None if last is None or holds_place(last) else claim_of(snapshot, last)
+    return None if last is None or holds_node_resources(last) else claim_of_exited(snapshot, last)
 
 
 def last_placed(snapshot: Snapshot, task: Task) -> Task | None:
@@ -88,7 +88,7 @@ def claims_on(snapshot: Snapshot, node_id: str) -> Iterator[Claim]:
         revision = snapshot.revisions.get(revision_id)
         if revision is not None and (needs_more or revision.spec.task.reservations.ByteSize()):
             for task in snapshot.tasks.exited(node_id, revision_id, needs_more):
-                if _gets_successor(snapshot, task) and (claim := claim_of(snapshot, task)):
+                if _gets_successor(snapshot, task) and (claim := claim_of_exited(snapshot, task)):
                     yield claim
 
 
@@ -106,7 +106,7 @@ def _gets_successor(snapshot: Snapshot, exited: Task) -> bool:
     return service.update_status.state in IN_PROGRESS or restart_at(exited, slot, policy) is not None
 
 
-def given_up_by(snapshot: Snapshot, service: Service) -> Iterator[Claim]:
+def claims_for_rollback(snapshot: Snapshot, service: Service) -> Iterator[Claim]:
     """The resources and ports that a rollback of the service would need, and that its update has freed.
 
     It yields at most one claim for each slot."""
@@ -123,14 +123,14 @@ def given_up_by(snapshot: Snapshot, service: Service) -> Iterator[Claim]:
     for _, slot in snapshot.tasks.slots(service.id):
         placed = list(filter(_was_placed, slot))
         replaced = [old for old, new in pairwise(placed) if is_change(old, new)]
-        claim = claim_of(snapshot, replaced[-1]) if replaced and not holds_place(replaced[-1]) else None
-        if claim and (rest := _not_needed_by(snapshot, placed[-1], claim)):
+        claim = claim_of_exited(snapshot, replaced[-1]) if replaced and not holds_node_resources(replaced[-1]) else None
+        if claim and (rest := _surplus_of_claim(snapshot, placed[-1], claim)):
             yield rest if placed[-1].node_id == claim.task.node_id else claim
 
 
-def _not_needed_by(snapshot: Snapshot, successor: Task, claim: Claim) -> Claim | None:
+def _surplus_of_claim(snapshot: Snapshot, successor: Task, claim: Claim) -> Claim | None:
     """The part of a claim that exceeds the needs of the successor. None if there is none."""
-    pod = pod_of_task(snapshot, successor)
+    pod = pod_revision_of(snapshot, successor)
     old, new = claim.resources, pod.spec.task.reservations if pod else Resources()
     rest = Resources(
         nano_cpus=max(0, old.nano_cpus - new.nano_cpus), memory_bytes=max(0, old.memory_bytes - new.memory_bytes)
@@ -145,6 +145,6 @@ def _not_needed_by(snapshot: Snapshot, successor: Task, claim: Claim) -> Claim |
     return replace(claim, resources=rest, ports=ports) if rest.ByteSize() or ports else None
 
 
-def seniority(claim: Claim) -> tuple[int, str]:
+def claim_order(claim: Claim) -> tuple[int, str]:
     """The sort key for claims that compete for the same resources. The newest task comes first: it held them last."""
     return -claim.task.meta.created_index, claim.task.id

@@ -26,21 +26,21 @@ from orchestrator.core.store.snapshot import Snapshot
 type Models = Mapping[str, Sequence[Route]]  # routes of production, by the path that the tasks get
 
 
-def as_served(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
+def spec_with_served_routes(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
     """The spec with the routes that the proxies serve. In a clone, these have the original stack's access guards."""
     clone = clone_owning(snapshot, spec.name)
     if clone is None:
         return spec
-    return with_routes(spec, [each for route in spec.routes for each in _guarded(snapshot, clone, spec, route)])
+    return with_routes(spec, [each for route in spec.routes for each in _guarded_routes(snapshot, clone, spec, route)])
 
 
-def _guarded(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) -> Iterator[Route]:
+def _guarded_routes(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) -> Iterator[Route]:
     """Yields the clone's route with production's guards, and a route for each subpath that has other guards there."""
     if route.redirect or guards_of(route) or is_closed(route):
         yield route
         return
-    originals = _originals(snapshot, clone, spec, route)
-    models, stripped = _models(snapshot, clone, originals), _stripped(route)
+    originals = _original_routes(snapshot, clone, spec, route)
+    models, stripped = _model_routes(snapshot, clone, originals), _stripped_prefix(route)
     own = RouteTable(each for one in snapshot.services.with_domain(route.domain) for each in one.spec.routes)
     # A service without a public route in production has no public path at all.
     unrouted = originals[0] if originals and all(map(guards_of, originals)) else Route()
@@ -50,7 +50,7 @@ def _guarded(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) 
         prefix = Prefix(route.domain, path)
         if own.serving(prefix) != route:
             continue
-        model = _model(models, path.removeprefix(stripped), path, domains) or unrouted
+        model = _model_route_for(models, path.removeprefix(stripped), path, domains) or unrouted
         made = with_guards_of(route, model)
         made.path, made.label, made.label_text = path, "", ""
         if users := snapshot.table(kinds.SECRET).by_name(model.basic_auth.name):
@@ -63,7 +63,7 @@ def _guarded(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) 
             yield made
 
 
-def _originals(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) -> list[Route]:
+def _original_routes(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route) -> list[Route]:
     """The original stack's routes that match a clone's route.
 
     These are its routes to the same service and port. If there are none, they are those to the same service, or else
@@ -80,13 +80,13 @@ def _originals(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: Route
     return [one for _, one in of_port or of_service or routes]
 
 
-def _models(snapshot: Snapshot, clone: Stack, originals: Sequence[Route]) -> Models:
+def _model_routes(snapshot: Snapshot, clone: Stack, originals: Sequence[Route]) -> Models:
     """The routes whose guards a clone takes: the `originals`, and the guarded routes of any service on their domains."""
     models = defaultdict[str, list[Route]](list)
     for original in originals:
         routes = [route for each in snapshot.services.with_domain(original.domain) for route in each.spec.routes]
         now = RouteTable(routes).serving(prefix_of(original)) or original  # another one, if the original is gone
-        stripped = _stripped(original)
+        stripped = _stripped_prefix(original)
         models[original.path.removeprefix(stripped)].append(now if guards_of(now) else original)
         for route in (*routes, *(route for spec in clone.copy.unrouted for route in spec.routes)):
             if route.domain == original.domain and guards_of(route) and f"{route.path}/".startswith(f"{stripped}/"):
@@ -94,7 +94,7 @@ def _models(snapshot: Snapshot, clone: Stack, originals: Sequence[Route]) -> Mod
     return models
 
 
-def _model(models: Models, task_path: str, path: str, domains: int) -> Route | None:
+def _model_route_for(models: Models, task_path: str, path: str, domains: int) -> Route | None:
     """The production route whose guards the clone copies for a path. None if production has no route for the path.
 
     `domains` is the number of domains on which the clone serves the path without a guard. If production has fewer
@@ -107,5 +107,5 @@ def _model(models: Models, task_path: str, path: str, domains: int) -> Route | N
     return next(iter(public if len(public) >= domains else guarded or public), None)
 
 
-def _stripped(route: Route) -> str:
+def _stripped_prefix(route: Route) -> str:
     return route.path if route.strip_path else ""

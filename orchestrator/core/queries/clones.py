@@ -34,7 +34,7 @@ def is_filled(clone: StackCopy) -> bool:
     return all(volume.is_filled for volume in clone.volumes)
 
 
-def short_node(snapshot: Snapshot, stack: Stack) -> Node | None:
+def node_short_of_disk(snapshot: Snapshot, stack: Stack) -> Node | None:
     """A node that has volumes or tasks of this clone, and is short of disk space. None if the stack is no clone."""
     if not stack.copy.source:
         return None

@@ -13,7 +13,7 @@ from orchestrator.core.store.snapshot import Snapshot
 _LOOPBACK = IPv4Address("127.0.0.1")
 
 
-def exclusion_of(node: Node) -> str:
+def why_not_candidate(node: Node) -> str:
     """Why a proxy node cannot hold a floating address. Empty if it can.
 
     A node that is down stays a candidate, because perhaps only its swarmd has stopped."""
@@ -28,7 +28,7 @@ def election_of(snapshot: Snapshot) -> Election | None:
     if cluster is None or not cluster.spec.proxy.addresses or is_on_standby(cluster):
         return None
     proxy = cluster.spec.proxy
-    candidates = (node for node in snapshot.nodes if is_proxy_node(cluster, node) and not exclusion_of(node))
+    candidates = (node for node in snapshot.nodes if is_proxy_node(cluster, node) and not why_not_candidate(node))
     secret = snapshot.table(kinds.SECRET).by_name(proxy.address_secret)
     return Election(
         addresses=proxy.addresses,

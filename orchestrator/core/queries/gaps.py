@@ -6,7 +6,7 @@ from swarm.rules.task_causes import is_silent
 from swarm.v1.types_pb2 import Node
 
 
-def gap_ends(node: Node | None, now: float, timeout: float = GAP_TIMEOUT) -> float | None:
+def silence_deadline(node: Node | None, now: float, timeout: float = GAP_TIMEOUT) -> float | None:
     """The wall-clock time until which to wait for a node that is down because its heartbeats stopped.
 
     None if the node is not down for that reason, or has been for `timeout` seconds."""

@@ -38,18 +38,18 @@ def is_from_original(snapshot: Snapshot, meta: Meta) -> bool:
     return all(meta.created_index < node.meta.created_index for node in new_nodes)
 
 
-def nodes_closed_to(snapshot: Snapshot, spec: TaskSpec) -> dict[str, Waiting]:
+def nodes_refusing_task(snapshot: Snapshot, spec: TaskSpec) -> dict[str, Waiting]:
     """The isolated nodes that must not start a task with this spec, because it could bypass their isolation.
 
     It maps each node's id to the reason for the task's status."""
-    way = next(_ways_out(snapshot, spec), "") if is_isolated(snapshot.cluster) else ""
+    way = next(_isolation_bypasses(snapshot, spec), "") if is_isolated(snapshot.cluster) else ""
     if not way:
         return {}
     waiting = Waiting(f"it could reach the outside through {way}, and {ON_STANDBY}")
     return {node.id: waiting for node in snapshot.nodes if is_isolated_node(snapshot, node.id)}
 
 
-def _ways_out(snapshot: Snapshot, spec: TaskSpec) -> Iterator[str]:  # noqa: C901
+def _isolation_bypasses(snapshot: Snapshot, spec: TaskSpec) -> Iterator[str]:  # noqa: C901
     if any(each.network == HOST_NETWORK for each in spec.networks):
         yield "the host's network"
     if (partner := partner_of(spec)) and snapshot.services.by_name(partner) is None:

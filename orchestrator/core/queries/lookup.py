@@ -50,12 +50,12 @@ def find_node(snapshot: Snapshot, reference: str, *, to_remove: bool = False) ->
         named = ()
     down = [node for node in named if node.status.state == types_pb2.NODE_STATE_DOWN]
     fitting = down if to_remove else [node for node in named if node not in down]
-    if len(fitting) == 1 and (to_remove or all(_has_followed(fitting[0], old) for old in down)):
+    if len(fitting) == 1 and (to_remove or all(_joined_after_down(fitting[0], old) for old in down)):
         named = tuple(fitting)
     return _find("node", reference, snapshot.nodes, named)
 
 
-def _has_followed(new: types_pb2.Node, old: types_pb2.Node) -> bool:
+def _joined_after_down(new: types_pb2.Node, old: types_pb2.Node) -> bool:
     return seconds_of(new.meta.created_at) + DETECTION >= seconds_of(old.status.since)
 
 
@@ -78,7 +78,7 @@ def find_service_or_task(snapshot: Snapshot, reference: str) -> types_pb2.Servic
         return find_service(snapshot, reference)
     with suppress(NotFound):
         return find_task(snapshot, reference)
-    advice = _full_name(snapshot.services, reference) or (
+    advice = _suggest_full_name(snapshot.services, reference) or (
         "`swarmctl service ls` lists the services, and `swarmctl ps --node NODE` the standalone containers"
     )
     raise NotFound(f'there is no service and no task "{reference}"; {advice}')
@@ -111,14 +111,15 @@ def _find[ObjectT: StoreObject](kind: str, reference: str, table: Table[ObjectT]
     if not found:
         listed_by = _LISTED_BY.get(kind, f"{kind} ls")
         advice = (
-            _full_name(table if kind in _OF_STACKS else (), reference) or f"`swarmctl {listed_by}` lists what is there"
+            _suggest_full_name(table if kind in _OF_STACKS else (), reference)
+            or f"`swarmctl {listed_by}` lists what is there"
         )
         raise NotFound(f'{kind} "{reference}" was not found; {advice}')
     ids = some_of(sorted(obj.id for obj in found), MAX_LISTED)
     raise InvalidArgument(f'{kind} "{reference}" is ambiguous: it could be {ids}; give more of the id')
 
 
-def _full_name(objects: Iterable[Any], key: str) -> str:
+def _suggest_full_name(objects: Iterable[Any], key: str) -> str:
     """Suggests the names STACK_KEY to a user who typed only the key from a Compose file. Empty if no stack has it."""
     names = {obj.spec.name for obj in objects if obj.spec.name == f"{obj.spec.labels.get(STACK_LABEL, '')}_{key}"}
     return f"did you mean {' or '.join(sorted(names)[:MAX_LISTED])}?" if names else ""

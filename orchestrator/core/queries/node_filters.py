@@ -179,7 +179,7 @@ def demand_of(spec: TaskSpec, key: KeyNeed | None = None) -> Demand:
     )
 
 
-def whole_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
+def full_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
     """All that a task spec requires of a node, including what the tasks' networks, volumes and team require."""
     demand = replace(demand_of(spec, key_for_tasks(snapshot, service_id, spec)), plugins=plugins_of(snapshot, spec))
     service = snapshot.services.get(service_id)

@@ -21,13 +21,13 @@ def driver_on(node: Node, name: str) -> VolumeDriver:
     return next((driver for driver in node.description.volume_drivers if driver.name == name), VolumeDriver())
 
 
-def on_nodes(snapshot: Snapshot, plugin: Plugin) -> list[PluginOnNode]:
+def states_on_nodes(snapshot: Snapshot, plugin: Plugin) -> list[PluginOnNode]:
     """The state of a managed plugin on each ready node."""
     ready = (node for node in snapshot.nodes if node.status.state == NODE_STATE_READY)
-    return [_on_node(node, plugin) for node in sorted(ready, key=node_name)]
+    return [_state_on_node(node, plugin) for node in sorted(ready, key=node_name)]
 
 
-def _on_node(node: Node, plugin: Plugin) -> PluginOnNode:
+def _state_on_node(node: Node, plugin: Plugin) -> PluginOnNode:
     state, driver = PluginOnNode(node=node_name(node)), driver_on(node, driver_name(plugin.spec.name))
     if not plugin.spec.enabled:
         state.pending = bool(driver.version)

@@ -61,7 +61,7 @@ def pod_of(snapshot: Snapshot, service_id: str) -> Pod | None:
     sidecars = []
     for sidecar in sorted(snapshot.services.using_network_of(main.spec.name), key=lambda each: each.spec.name):
         with suppress(Exception):  # `check_pod` raises it again
-            if _follows(sidecar, main):
+            if _belongs_to_pod(sidecar, main):
                 sidecars.append(sidecar)
     pod = Pod(main, sidecars)
     return pod if sidecars and any(each.id == service_id for each in pod.services) else None
@@ -87,7 +87,7 @@ def check_pod(snapshot: Snapshot, service_id: str) -> None:
     if (main := _main_or_self(snapshot.services, service_id)) is not None:
         for sidecar in snapshot.services.using_network_of(main.spec.name):
             if service_id in (main.id, sidecar.id):
-                _follows(sidecar, main)
+                _belongs_to_pod(sidecar, main)
 
 
 def _main_or_self(services: ServiceTable, service_id: str) -> Service | None:
@@ -97,7 +97,7 @@ def _main_or_self(services: ServiceTable, service_id: str) -> Service | None:
     return services.by_name(partner) if (partner := partner_of(service.spec.task)) else service
 
 
-def _follows(sidecar: Service, main: Service) -> bool:
+def _belongs_to_pod(sidecar: Service, main: Service) -> bool:
     """Whether the sidecar forms a pod with `main`.
 
     Both must be in one stack, and the sidecar must ask for exactly one task beside each task of `main`."""
@@ -112,7 +112,7 @@ def _follows(sidecar: Service, main: Service) -> bool:
     return is_replicated and own.mode.replicated.replicas == other.mode.replicated.replicas
 
 
-def is_held(sidecar: Service) -> bool:
+def is_update_held(sidecar: Service) -> bool:
     """Whether the sidecar's update waits or is paused, so that new pods must not get its current revision yet."""
     return sidecar.waiting or is_paused(sidecar)
 
@@ -129,7 +129,7 @@ def next_sidecars(snapshot: Snapshot, service_id: str, old: Task | None, *, is_u
     listed = {} if old is None else listed_sidecars(snapshot, old)
     revision_ids = []
     for sidecar in sidecars_of(snapshot, service_id):
-        if sidecar.id in listed and (is_held(sidecar) or not is_update):
+        if sidecar.id in listed and (is_update_held(sidecar) or not is_update):
             revision_ids.append(listed[sidecar.id].id)
         elif not sidecar.waiting:
             revision_ids.append(sidecar.revision_id)
@@ -142,7 +142,7 @@ def sidecar_task(snapshot: Snapshot, service_id: str, partner: Task) -> Task | N
     return next((task for task in tasks if task.partner_id == partner.id and is_wanted(task)), None)
 
 
-def whole_pod(revision: ServiceRevision, sidecars: Iterable[ServiceRevision]) -> ServiceRevision:
+def merged_pod_revision(revision: ServiceRevision, sidecars: Iterable[ServiceRevision]) -> ServiceRevision:
     """The revision with the mounts, constraints, platforms and reservations of these sidecars merged into it.
 
     The scheduler uses the result to place the pod as one task."""
@@ -167,16 +167,16 @@ def whole_pod(revision: ServiceRevision, sidecars: Iterable[ServiceRevision]) ->
     return whole
 
 
-def planned_pod(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
+def planned_pod_revision(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
     """The task's revision, merged with those of all its service's sidecars, even of those that will start later."""
     revision, listed = snapshot.revisions.get(task.revision_id), listed_sidecars(snapshot, task)
     sidecars = sidecars_of(snapshot, task.service_id)
-    return revision and whole_pod(
+    return revision and merged_pod_revision(
         revision, (listed.get(each.id) or snapshot.revisions[each.revision_id] for each in sidecars)
     )
 
 
-def pod_of_task(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
+def pod_revision_of(snapshot: Snapshot, task: Task) -> ServiceRevision | None:
     """The task's revision, merged with the revisions of the sidecars that the task lists (`Task.sidecars`)."""
     revision = snapshot.revisions.get(task.revision_id)
-    return revision and whole_pod(revision, listed_sidecars(snapshot, task).values())
+    return revision and merged_pod_revision(revision, listed_sidecars(snapshot, task).values())

@@ -3,13 +3,13 @@
 from swarm.specs.https.proxies import forgeable_constraints, is_proxy_node, meets
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, Cluster, Node
 
-from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.store.snapshot import Snapshot
 
 
 def proxy_nodes(snapshot: Snapshot) -> list[Node]:
     """The nodes that must run a proxy, also those that are down."""
-    if snapshot.cluster is None or not all_routed(snapshot):
+    if snapshot.cluster is None or not services_with_routes(snapshot):
         return []
     return [node for node in snapshot.nodes if is_proxy_node(snapshot.cluster, node)]
 

@@ -79,7 +79,7 @@ def member_id(task: Task) -> MemberId:
 
 def forms_quorum(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service's tasks are members of a quorum."""
-    return quorum_of(service.spec) is not None and _has_members(snapshot, service)
+    return quorum_of(service.spec) is not None and _can_have_members(snapshot, service)
 
 
 def peers_of(snapshot: Snapshot, service: Service) -> list[Service]:
@@ -88,12 +88,12 @@ def peers_of(snapshot: Snapshot, service: Service) -> list[Service]:
     These are the services of its quorum. Without a quorum, it is the service itself if it has a volume for each
     slot."""
     if quorum := quorum_of(service.spec):
-        return services_of(snapshot, quorum) if _has_members(snapshot, service) else []
+        return services_of(snapshot, quorum) if _can_have_members(snapshot, service) else []
     has_own_data = any(is_for_slot(mount.source) for mount in volume_mounts(service.spec.task))
-    return [service] if has_own_data and _has_members(snapshot, service) else []
+    return [service] if has_own_data and _can_have_members(snapshot, service) else []
 
 
-def _has_members(snapshot: Snapshot, service: Service) -> bool:
+def _can_have_members(snapshot: Snapshot, service: Service) -> bool:
     return not service.removing and not is_job(service.spec) and main_of(snapshot, service.id) is None
 
 
@@ -103,7 +103,7 @@ def all_quorums(snapshot: Snapshot) -> list[Quorum]:
 
 def services_of(snapshot: Snapshot, quorum: Quorum) -> list[Service]:
     """The services whose tasks are members of the quorum, sorted by name. Jobs and pods' sidecars are left out."""
-    found = (each for each in snapshot.services.in_quorum(quorum) if _has_members(snapshot, each))
+    found = (each for each in snapshot.services.in_quorum(quorum) if _can_have_members(snapshot, each))
     return sorted(found, key=lambda each: each.spec.name)
 
 
@@ -115,7 +115,7 @@ def members_of(snapshot: Snapshot, quorum: Quorum) -> list[QuorumMember]:
 def members_in(snapshot: Snapshot, service: Service) -> Iterator[QuorumMember]:
     """Yields a `QuorumMember` for each slot of the service, also for slots that have no task yet."""
     slots = dict(snapshot.tasks.slots(service.id))
-    keys = [key for key, tasks in slots.items() if _is_kept(snapshot, service, tasks)]
+    keys = [key for key, tasks in slots.items() if _has_slot(snapshot, service, tasks)]
     if mode_name(service.spec) == "replicated":
         missing = filterfalse(set(keys).__contains__, count(1))
         keys += list(islice(missing, max(0, current_replicas(service) - len(keys))))
@@ -124,7 +124,7 @@ def members_in(snapshot: Snapshot, service: Service) -> Iterator[QuorumMember]:
         yield QuorumMember(service, key, tasks, next((task for task in tasks if _serves(snapshot, task)), None))
 
 
-def _is_kept(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> bool:
+def _has_slot(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> bool:
     """Whether the slot with these tasks still belongs to the service.
 
     A global service also keeps the slot of a drained node, and all slots while it is stopped."""

@@ -24,6 +24,6 @@ def was_named(node: Node, constraint: Constraint, since: float = 0.0) -> bool:
     return constraint.key == HOST_NAME and constraint.equal and constraint.value.casefold() in names
 
 
-def may_keep(node: Node, task: Task, constraint: Constraint) -> bool:
+def may_keep_task(node: Node, task: Task, constraint: Constraint) -> bool:
     """Whether the constraint lets a task stay on its node."""
     return constraint.allows(node) or was_named(node, constraint, seconds_of(task.meta.created_at))

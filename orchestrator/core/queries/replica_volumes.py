@@ -15,7 +15,7 @@ from swarm.specs.storage.writers import source_of
 from swarm.v1.types_pb2 import EarlierRole, Service, ServiceSpec
 
 from orchestrator.core.queries.roles import earlier_role_of, role_of
-from orchestrator.core.queries.volumes import mount_binds
+from orchestrator.core.queries.volumes import mount_pins_tasks
 from orchestrator.core.store import Snapshot
 
 
@@ -51,19 +51,19 @@ def common_volumes(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
     """The sorted names of the local volumes with data to which all replicas write.
 
     Names that still have a placeholder, such as the node's name, are left out."""
-    return [name for name in _written_on_node(snapshot, spec) if "{{" not in name]
+    return [name for name in _volumes_shared_on_node(snapshot, spec) if "{{" not in name]
 
 
 def exclusive_volumes(snapshot: Snapshot, service: Service) -> list[str]:
     """The sorted names of the volumes that keep the replicas of a database on different nodes. Empty for other services."""
-    names = _written_on_node(snapshot, service.spec) if has_several_tasks(service) else []
+    names = _volumes_shared_on_node(snapshot, service.spec) if has_several_tasks(service) else []
     return names if names and sharing_of(snapshot, service) is Sharing.EXCLUSIVE else []
 
 
-def _written_on_node(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
+def _volumes_shared_on_node(snapshot: Snapshot, spec: ServiceSpec) -> list[str]:
     """The volumes with data in which two replicas on one node would write the same files."""
     names = set()
     for mount in volume_mounts(spec.task):
-        if not mount.read_only and ".Task." not in mount.source and mount_binds(snapshot, mount):
+        if not mount.read_only and ".Task." not in mount.source and mount_pins_tasks(snapshot, mount):
             names.add(source_of(spec, mount))
     return sorted(names)

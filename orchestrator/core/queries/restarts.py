@@ -28,7 +28,7 @@ def exited_by_itself(task: Task) -> bool:
     return task.status.state in (TASK_STATE_COMPLETE, TASK_STATE_FAILED, TASK_STATE_REJECTED)
 
 
-def failures_up_to(task: Task) -> int:
+def failures_in_a_row(task: Task) -> int:
     """How many tasks of the slot have exited in a row, including `task`. 0 if `task` ran for STABLE_AFTER."""
     return 0 if running_seconds(task) >= STABLE_AFTER else task.consecutive_failures + 1
 
@@ -52,7 +52,7 @@ def restart_at(task: Task, slot: Sequence[Task], policy: RestartPolicy) -> float
     ended = seconds_of(task.status.recorded_at)
     if not allows_restart(task, slot, policy, ended):
         return None
-    delay = seconds_of(policy.delay) if policy.HasField("delay") else backoff(failures_up_to(task))
+    delay = seconds_of(policy.delay) if policy.HasField("delay") else backoff(failures_in_a_row(task))
     return ended + delay
 
 

@@ -19,15 +19,15 @@ def is_half_restored(snapshot: Snapshot, stack: Stack) -> bool:
     After a failure, a user who starts all its services accepts the volumes as they are."""
     if stack.restore.stage not in (StackRestore.STAGE_REPLACING, StackRestore.STAGE_STARTING):
         return False
-    return not stack.restore.error or bool(stopped_for(snapshot, stack))
+    return not stack.restore.error or bool(services_stopped_by_restore(snapshot, stack))
 
 
-def stopped_for(snapshot: Snapshot, stack: Stack) -> list[Service]:
+def services_stopped_by_restore(snapshot: Snapshot, stack: Stack) -> list[Service]:
     """The services that the stack's restore has stopped."""
     return [each for each in snapshot.services if each.restore_stop.stack == stack.spec.name]
 
 
-def is_stopping(snapshot: Snapshot, task: Task) -> bool:
+def is_awaited_by_restore(snapshot: Snapshot, task: Task) -> bool:
     """Whether a restore must still wait for this task of a stopped service.
 
     On a node that is up, the task must have stopped. On a lost node, it only has to be marked for shutdown."""
@@ -36,15 +36,19 @@ def is_stopping(snapshot: Snapshot, task: Task) -> bool:
     return is_live(task) or (is_up and not is_confirmed_stopped(task))
 
 
-def awaited_by(snapshot: Snapshot, stack: Stack) -> str:
+def describe_restore_wait(snapshot: Snapshot, stack: Stack) -> str:
     """What a restore waits for after it has stopped the services. The text follows the words "it waits until"."""
     restore = stack.restore
     if restore.stage == StackRestore.STAGE_STARTING:
         return (
             f"the services have the settings of release {restore.release}" if restore.release else "the services start"
         )
-    tasks = (task for each in stopped_for(snapshot, stack) for task in snapshot.tasks.of_service(each.id))
-    if names := sorted({task_name(it.service_name, it.slot, it.node_id) for it in tasks if is_stopping(snapshot, it)}):
+    tasks = (
+        task for each in services_stopped_by_restore(snapshot, stack) for task in snapshot.tasks.of_service(each.id)
+    )
+    if names := sorted(
+        {task_name(it.service_name, it.slot, it.node_id) for it in tasks if is_awaited_by_restore(snapshot, it)}
+    ):
         return f"{some_of(names)} {'has' if len(names) == 1 else 'have'} stopped"
     left = [each.name for each in restore.volumes if each.backup_id and not each.is_replaced]
     return f"the swarm has replaced the files of {some_of(left)}" if left else "its volumes have a node"

@@ -145,7 +145,7 @@ def _original_of(snapshot: Snapshot, service: types.Service) -> types.Service:
     return snapshot.services.by_name(clone.copy.source + service.spec.name.removeprefix(clone.spec.name)) or service
 
 
-def may_take_blame(snapshot: Snapshot, service: types.Service, changing: Iterable[types.Service]) -> bool:
+def may_fail_with_stack(snapshot: Snapshot, service: types.Service, changing: Iterable[types.Service]) -> bool:
     """Whether the service's update may be marked as failed if its stack fails. `changing` are also being updated.
 
     A database may be unable to roll back. So its update fails only if all the `changing` services are databases."""

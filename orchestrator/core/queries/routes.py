@@ -21,13 +21,13 @@ def console_service(snapshot: Snapshot) -> Service | None:
     return service
 
 
-def all_routed(snapshot: Snapshot) -> tuple[Service, ...]:
+def services_with_routes(snapshot: Snapshot) -> tuple[Service, ...]:
     """The services that have routes, and the console."""
     console = console_service(snapshot)
     return (*snapshot.services.routed(), console) if console else snapshot.services.routed()
 
 
-def closed_logins(snapshot: Snapshot, spec: ServiceSpec) -> str:
+def closed_login_message(snapshot: Snapshot, spec: ServiceSpec) -> str:
     """A message that names the routes with `login` that are closed because the console is off. Empty if none is."""
     names = [route_name(route) for route in open_routes(spec) if route.login]
     if not names or console_service(snapshot):

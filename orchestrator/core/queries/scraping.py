@@ -44,7 +44,7 @@ def scraping_of(service: types.Service) -> Scraping | None:
     return Scraping(tuple(dict.fromkeys(map(int, words))), "/" + path.removeprefix("/"))
 
 
-def is_labelled(service: types.Service) -> bool:
+def has_scrape_label(service: types.Service) -> bool:
     return PORT_LABEL in service.spec.labels or PORT_LABEL in service.spec.task.container.labels
 
 
@@ -60,6 +60,6 @@ def scraped_tasks(snapshot: Snapshot, service: types.Service) -> list[types.Task
     """The service's tasks that the swarm's Prometheus reads."""
     return [
         task
-        for task in snapshot.heard_tasks(service.id)
+        for task in snapshot.tasks_except_on_silent_nodes(service.id)
         if is_live(task) and task.status.state == types.TASK_STATE_RUNNING and task.node_id in snapshot.nodes
     ]

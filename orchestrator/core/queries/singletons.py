@@ -35,24 +35,28 @@ def gets_lease(snapshot: Snapshot, task: Task) -> bool:
 
 def awaited_predecessor(snapshot: Snapshot, task: Task) -> Task | None:
     """The oldest task that keeps this one from getting its lease."""
-    return min((other for other in rivals(snapshot, task) if _age(other) < _age(task)), key=_age, default=None)
+    return min(
+        (other for other in rival_tasks(snapshot, task) if _creation_order(other) < _creation_order(task)),
+        key=_creation_order,
+        default=None,
+    )
 
 
-def rivals(snapshot: Snapshot, task: Task) -> Iterator[Task]:
+def rival_tasks(snapshot: Snapshot, task: Task) -> Iterator[Task]:
     """The tasks that must not run together with this one, and may run now or later."""
-    for other in (*_of_slot(snapshot, task), *_of_removed_services(snapshot, task)):
+    for other in (*_tasks_of_slot(snapshot, task), *_tasks_of_removed_services(snapshot, task)):
         if other.id != task.id and (may_hold_lease(other) if other.lease else _runs_without_lease(snapshot, other)):
             yield other
 
 
-def _of_slot(snapshot: Snapshot, task: Task) -> Iterator[Task]:
+def _tasks_of_slot(snapshot: Snapshot, task: Task) -> Iterator[Task]:
     if task.run:
         tasks = snapshot.tasks.of_service(task.service_id)
         return (other for other in tasks if (other.slot or other.node_id) == (task.slot or task.node_id))
     return iter(snapshot.tasks.in_slot(task.service_id, slot_key(task)))
 
 
-def _of_removed_services(snapshot: Snapshot, task: Task) -> Iterator[Task]:
+def _tasks_of_removed_services(snapshot: Snapshot, task: Task) -> Iterator[Task]:
     """The tasks of earlier services with the same name. It looks at all services, so only waiting tasks should ask."""
     for service_id in snapshot.tasks.service_ids():
         service = snapshot.services.get(service_id)
@@ -71,5 +75,5 @@ def _runs_without_lease(snapshot: Snapshot, task: Task) -> bool:
     return not (is_lost or is_confirmed_stopped(task))
 
 
-def _age(task: Task) -> tuple[int, str]:
+def _creation_order(task: Task) -> tuple[int, str]:
     return task.meta.created_index, task.id

@@ -14,7 +14,7 @@ def services_of(snapshot: Snapshot, stack: str) -> list[Service]:
     return sorted(found, key=lambda service: service.spec.name)
 
 
-def services_beside(snapshot: Snapshot, service: Service) -> list[Service]:
+def services_in_same_stack(snapshot: Snapshot, service: Service) -> list[Service]:
     """All services of this service's stack, including itself. Only the service itself if it has no stack."""
     stack = service.spec.labels.get(STACK_LABEL)
     return services_of(snapshot, stack) if stack else [service]
@@ -27,7 +27,7 @@ def stack_names(snapshot: Snapshot) -> set[str]:
     return {*stored, *(each.spec.labels.get(STACK_LABEL, "") for each in snapshot.services)} - {""}
 
 
-def stack_beginning(stacks: Container[str], name: str, separators: str = "_") -> str:
+def stack_by_prefix(stacks: Container[str], name: str, separators: str = "_") -> str:
     """The longest of the `stacks` that is a prefix of `name`, followed by a separator. Empty if there is none."""
     beginnings = (name[:end] for end, character in enumerate(name) if character in separators)
     return max((each for each in beginnings if each in stacks), key=len, default="")

@@ -13,20 +13,20 @@ from swarm.specs.syntax.wording import duration
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_CAUSE_AWAITS_CONNECTIONS, Task
 
 from orchestrator.core.store import Snapshot
-from orchestrator.core.store.states import holds_place, is_wanted
+from orchestrator.core.store.states import holds_node_resources, is_wanted
 
 LONG_STOP = 5.0  # seconds; most tasks have stopped by then, so a shorter stop is not worth a word
 
 
 def is_still_stopping(snapshot: Snapshot, task: Task) -> bool:
     """Whether the task is marked for shutdown, and its node is up and has not stopped it yet."""
-    if is_wanted(task) or not holds_place(task):
+    if is_wanted(task) or not holds_node_resources(task):
         return False
     node = snapshot.nodes.get(task.node_id)
     return node is not None and node.status.state != NODE_STATE_DOWN
 
 
-def is_finishing(snapshot: Snapshot, task: Task, now: float) -> bool:
+def is_slow_to_stop(snapshot: Snapshot, task: Task, now: float) -> bool:
     """Whether the task has been stopping for LONG_STOP seconds, or waits for its connections to close.
 
     `now` is the wall-clock time."""
@@ -53,7 +53,7 @@ def describe_deadline(snapshot: Snapshot, task: Task, now: float) -> str:
     return f"at most {duration(longest)}, until {datetime.fromtimestamp(deadline, UTC):%H:%M:%S} UTC"
 
 
-def stopping_on(snapshot: Snapshot, node_id: str) -> list[Task]:
+def stopping_tasks_on(snapshot: Snapshot, node_id: str) -> list[Task]:
     """The tasks of a node that are still stopping, sorted by name."""
     found = (task for task in snapshot.tasks.on_node(node_id) if is_still_stopping(snapshot, task))
     return sorted(found, key=lambda task: (task.service_name, task.slot))

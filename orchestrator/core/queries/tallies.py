@@ -8,7 +8,7 @@ from swarm.specs.containers.cdi import offer_for
 from swarm.specs.networking.ports import PortKey, port_keys
 from swarm.v1.types_pb2 import Avoidance, GenericResource, Node, Resources, Task
 
-from orchestrator.core.queries.claims import Claim, claims_on, seniority
+from orchestrator.core.queries.claims import Claim, claim_order, claims_on
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.store import Snapshot
 
@@ -117,7 +117,7 @@ class NodeTally:
             self.host_ports.pop(port, None)
 
 
-def tally(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
+def tally_node(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
     """Counts the tasks and free resources of one node.
 
     A stopping task holds its resources until it has exited. Its slot may then keep them for the next task (`claims`).
@@ -138,12 +138,14 @@ def tally(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
         if (wanted.nano_cpus or wanted.memory_bytes) and not has_low_priority(snapshot, revision.spec.name):
             made.nano_cpus -= wanted.nano_cpus * count
             made.memory_bytes -= wanted.memory_bytes * count
-    for task in sorted(snapshot.tasks.with_claims(node.id), key=lambda task: task.meta.created_index):
+    for task in sorted(
+        snapshot.tasks.with_ports_or_generic_resources(node.id), key=lambda task: task.meta.created_index
+    ):
         if task.revision_id == without:
             continue
         made.held += task.resources
         made.host_ports |= dict.fromkeys(port_keys(task.host_ports), task.id)
-    for claim in sorted(claims_on(snapshot, node.id), key=seniority):
+    for claim in sorted(claims_on(snapshot, node.id), key=claim_order):
         if claim.task.revision_id != without:
             made.hold(claim)
     return made

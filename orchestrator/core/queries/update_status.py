@@ -62,7 +62,7 @@ def end_rollback(service: types.Service, now: float) -> None:
     set_status(service, state, now, cause=service.update_status.cause, reason=service.update_status.reason)
 
 
-def complete(service: types.Service, now: float) -> None:
+def mark_completed(service: types.Service, now: float) -> None:
     """Marks the update or rollback of `service`, which must be a copy, as completed."""
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         end_rollback(service, now)

@@ -24,14 +24,14 @@ def declaration_of(snapshot: Snapshot, mount: Mount) -> Volume:
     return snapshot.volumes.get(mount.declared.id) or volume_named(snapshot, mount.source)
 
 
-def volume_binds(snapshot: Snapshot, name: str, mounted: Iterable[VolumeSpec]) -> bool:
+def volume_pins_tasks(snapshot: Snapshot, name: str, mounted: Iterable[VolumeSpec]) -> bool:
     """Whether tasks must run on the node that has the volume: it is a local directory, and no cache.
 
     `mounted` are the volume specs in its mounts."""
     return binds(volume_named(snapshot, name).spec, *mounted) and not is_cache_volume(snapshot, name)
 
 
-def mount_binds(snapshot: Snapshot, mount: Mount, declared: Volume | None = None) -> bool:
+def mount_pins_tasks(snapshot: Snapshot, mount: Mount, declared: Volume | None = None) -> bool:
     """Whether tasks must run on the node that has the mount's volume: it is a local directory, and no cache.
 
     `declared` is used instead of the mount's declaration, for example to ask about the volume of one slot."""

@@ -122,7 +122,7 @@ async def _ask(address: str, tls: TlsMaterial, call: _Call, timeout: float) -> p
             raise from_rpc(error, address) from error
 
 
-class Admitting(Protocol):
+class MembershipNode(Protocol):
     """The part of `RaftNode` that the membership service uses. A protocol, because `node` imports this module."""
 
     @property
@@ -142,7 +142,7 @@ class Admitting(Protocol):
 class MembershipService(rpc.RaftMembershipServicer):
     """Lets managers join and leave. Runs on the manager's server; followers respond with the leader's address."""
 
-    def __init__(self, node: Admitting) -> None:
+    def __init__(self, node: MembershipNode) -> None:
         self._node = node
 
     async def Join(

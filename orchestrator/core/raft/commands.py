@@ -17,7 +17,7 @@ from orchestrator.core.raft import membership
 from orchestrator.core.raft.disk import DiskFull
 from orchestrator.core.raft.engine import RaftRole
 from orchestrator.core.raft.handover import Handover
-from orchestrator.core.raft.proposals import Proposal, leadership_lost, overwritten
+from orchestrator.core.raft.proposals import Proposal, leadership_lost_error, overwritten_error
 
 log = logging.getLogger(__name__)
 
@@ -114,7 +114,7 @@ class Commands(Handover):
             self.set_applied_index(index)
             room -= len(entry[0])
             for term, proposal in self.waiting().pop(index, ()):
-                proposal.end(outcome if term == entry[2] else overwritten())
+                proposal.end(outcome if term == entry[2] else overwritten_error())
         self._expire_proposals()
         return False
 
@@ -153,9 +153,9 @@ class Commands(Handover):
         for index, waiting in list(self.waiting().items()):
             if all(proposal.deadline <= now for _, proposal in waiting):
                 for _, proposal in self.waiting().pop(index):
-                    proposal.end(leadership_lost())
+                    proposal.end(leadership_lost_error())
 
-    def _bound_waiting(self) -> None:
+    def _shorten_proposal_deadlines(self) -> None:
         """Shortens the deadlines of the appended proposals to `Timings.outcome_timeout` from now.
 
         After losing the leadership, this member waits only that long to learn whether they were committed.
@@ -169,7 +169,7 @@ class Commands(Handover):
         self._answer_held(handed_over=False)
         for waiting in list(self.waiting().values()):
             for _, proposal in waiting:
-                proposal.end(leadership_lost())
+                proposal.end(leadership_lost_error())
         self.waiting().clear()
         self._fail_queued()
 

@@ -18,7 +18,7 @@ from orchestrator.core.raft import membership
 from orchestrator.core.raft.config import CompactionPolicy
 from orchestrator.core.raft.configurations import Configurations
 from orchestrator.core.raft.engine import MemberNode, RaftRole
-from orchestrator.core.raft.proposals import leadership_lost
+from orchestrator.core.raft.proposals import leadership_lost_error
 from orchestrator.core.raft.snapshots import SnapshotFile, SnapshotStore
 from orchestrator.core.raft.surroundings import Background
 
@@ -127,7 +127,7 @@ class Compaction(Configurations):
             self.last_index - self.base_index <= self.compaction.catch_up_entries
             and self.journal.bytes_in_memory <= self.compaction.catch_up_bytes
         ):
-            keep_from = max(self.base_index, min(keep_from, self.behind_up_to()))
+            keep_from = max(self.base_index, min(keep_from, self.slowest_member_index()))
         self.journal.start_new_segment()
         self.journal.deleteEntriesTo(keep_from - self.base_index)
         self._kept_bytes = self.journal.bytes_in_memory
@@ -171,7 +171,7 @@ class Compaction(Configurations):
         self.set_commit_index(max(self.commit_index, snapshot.index))
         for index in [known for known in self.waiting() if known <= snapshot.index]:
             for _, proposal in self.waiting().pop(index):
-                proposal.end(leadership_lost())
+                proposal.end(leadership_lost_error())
         self._kept_bytes = self.journal.bytes_in_memory
         self._adopt_configuration()
         self._acknowledge_snapshot(snapshot.index)

@@ -24,7 +24,7 @@ from swarm.v1 import raft_pb2 as pb
 from orchestrator.core.consensus import Leadership, StateMachine
 from orchestrator.core.raft import membership
 from orchestrator.core.raft.config import CompactionPolicy, Timings
-from orchestrator.core.raft.engine import MemberNode, RaftRole, ticking
+from orchestrator.core.raft.engine import MemberNode, RaftRole, use_library_clock
 from orchestrator.core.raft.framing import RESPONSE_KINDS
 from orchestrator.core.raft.journal import Journal
 from orchestrator.core.raft.links import Links
@@ -114,7 +114,7 @@ class Core(Quiet):
 
     def tick(self, wait: float) -> None:
         """Runs one tick, then waits for events for at most `wait` seconds."""
-        with ticking(self.clock):
+        with use_library_clock(self.clock):
             self.links.deliver(0)
             self._decide_election(self.clock())
             if self.role is RaftRole.LEADER and not self.voter_nodes:
@@ -143,7 +143,7 @@ class Core(Quiet):
         self._sync()
         self._release_responses()
         if self.role is RaftRole.LEADER:
-            self._reads.settle(self._proven_sequence(), self.applied_index())
+            self._reads.settle(self._majority_acknowledged_sequence(), self.applied_index())
         self._applied_alone = self.applied_index() if self._is_ready() and not self.voter_nodes else None
         self._watch_disks()
         self._watch_transfer()
@@ -162,11 +162,11 @@ class Core(Quiet):
             peers = [leader.id] if leader is not None and not self.journal.hard_state_dirty else []
             full = self._no_room_for is not None
             message = pb.RaftMessage(append_response=pb.AppendResponse(term=self.term, disk_full=full))
-        self._observer.disk_begins(peers, message)
+        self._observer.disk_sync_started(peers, message)
         try:
             self.journal.sync()
         finally:
-            self._observer.disk_ended()
+            self._observer.disk_sync_ended()
 
     def _lead(self) -> None:
         if self._reads.waiting and self._is_ready():
@@ -178,13 +178,13 @@ class Core(Quiet):
             self._SyncObj__sendAppendEntries()
         self._begin_pause()
 
-    def _proven_sequence(self) -> int:
+    def _majority_acknowledged_sequence(self) -> int:
         """The highest sequence number that a majority has acknowledged in this term."""
-        others = sorted((self._acknowledged(node) for node in self.voter_nodes), reverse=True)
+        others = sorted((self._acknowledged_sequence(node) for node in self.voter_nodes), reverse=True)
         needed = (len(others) + 1) // 2  # besides this leader
         return others[needed - 1] if needed else self.sequence + 1
 
-    def _acknowledged(self, node: MemberNode) -> int:
+    def _acknowledged_sequence(self, node: MemberNode) -> int:
         progress = self.progress.get(node.id)
         return progress.acknowledged if progress else 0
 
@@ -355,7 +355,7 @@ class Core(Quiet):
         self.progress.clear()
         self._reads.fail()
         self._handed_over()
-        self._bound_waiting()
+        self._shorten_proposal_deadlines()
 
     def read(self, done: Done) -> None:
         """Starts a linearizable read. `done` gets the applied index, or None if this member does not lead."""
@@ -364,7 +364,7 @@ class Core(Quiet):
         else:
             done(None)
 
-    def read_alone(self) -> int | None:
+    def single_voter_read_index(self) -> int | None:
         """Returns the applied index if a read needs no confirmation by other members. Any thread may call this.
 
         That is so if this member was the only voter at the end of its last tick, and had applied all that the log

@@ -81,7 +81,7 @@ class Elections(Engine):
 
     def is_named(self) -> bool:
         """Whether this member's own configuration lists it, with its log."""
-        return membership.names(self.history.current, self.own_id, self.selfNode.log_id)
+        return membership.has_member(self.history.current, self.own_id, self.selfNode.log_id)
 
     def is_electable(self) -> bool:
         return (
@@ -276,7 +276,7 @@ class Elections(Engine):
 
     # ---- connections
 
-    def in_touch(self) -> frozenset[str]:
+    def connected_member_ids(self) -> frozenset[str]:
         """The ids of the members that this member is connected to.
 
         During an election, members that did not reply recently are left out, because a stopped process keeps its

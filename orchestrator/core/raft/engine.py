@@ -4,8 +4,8 @@ The library provides the tick loop, the roles, the command queue and commit coun
 attributes. This module gives them names (`term`, `role`, `election_deadline`…), so that the classes built on it read
 like the protocol. `check_library` refuses any other source than the one that our corrections were written for.
 
-The library reads the time from one global function. `ticking` gives each member its own clock, so a simulation can run
-several members in one process.
+The library reads the time from one global function. `use_library_clock` gives each member its own clock, so a simulation
+can run several members in one process.
 """
 
 import enum
@@ -91,7 +91,7 @@ def _now() -> float:
 
 
 @contextmanager
-def ticking(clock: Callable[[], float]) -> Iterator[None]:
+def use_library_clock(clock: Callable[[], float]) -> Iterator[None]:
     """Makes the library read the time from `clock` on this thread."""
     before = getattr(_current, "clock", time.monotonic)
     _current.clock = clock
@@ -142,7 +142,7 @@ class Engine(SyncObj):  # type: ignore[misc]
             connectionTimeout=timings.election_max * 10,
             onStateChanged=self._role_changed,
         )
-        with ticking(clock):
+        with use_library_clock(clock):
             super().__init__(own, [], conf, nodeClass=MemberNode, transport=transport)
 
     def _role_changed(self, old: int, new: int) -> None:

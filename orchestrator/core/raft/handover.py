@@ -103,7 +103,7 @@ class Handover(Compaction):
 
     def _watch_disks(self) -> None:
         full = self.role is RaftRole.LEADER and any(progress.disk_full for progress in self.progress.values())
-        self.obstacle = room.obstacle(self._voters()) if full else ""
+        self.obstacle = room.why_no_majority_can_write(self._voters()) if full else ""
 
     def _no_room(self, proposal: Proposal, error: DiskFull) -> None:
         """Handles a write for which this leader's disk has no room.

@@ -189,12 +189,12 @@ class Journal(LibraryJournal):  # type: ignore[misc]
 
         Raises DiskFull, and then nothing has changed.
         """
-        self._ensure(payload_bytes + records * encoded_size(OVERHEAD_BYTES + 8) + MARGIN_BYTES)
+        self._allocate_ahead(payload_bytes + records * encoded_size(OVERHEAD_BYTES + 8) + MARGIN_BYTES)
 
     def has_margin(self) -> bool:
         """Whether the disk has room for a term, a vote and a leader's first entry."""
         try:
-            self._ensure(4096)
+            self._allocate_ahead(4096)
         except DiskFull:
             return False
         return True
@@ -246,12 +246,14 @@ class Journal(LibraryJournal):  # type: ignore[misc]
     # ---- writing
 
     def _record(self, kind: Kind, payload: bytes, index: int, term: int) -> None:
-        data = self._encoded(JournalRecord(kind, self._next_sequence, self._synced_sequence, index, term, payload))
+        data = self._encode_record(
+            JournalRecord(kind, self._next_sequence, self._synced_sequence, index, term, payload)
+        )
         self._next_sequence += 1
         self._pending.append(data)
         self._pending_bytes += len(data)
 
-    def _encoded(self, record: JournalRecord) -> bytes:
+    def _encode_record(self, record: JournalRecord) -> bytes:
         if self._sealer is not None:
             payload = self._sealer.seal(record.payload, record.context)
             # Not `dataclasses.replace`: it costs as much as the encryption.
@@ -262,12 +264,12 @@ class Journal(LibraryJournal):  # type: ignore[misc]
 
     def _write_pending(self) -> None:
         assert self._file is not None
-        self._ensure(0)
+        self._allocate_ahead(0)
         data, self._pending, self._pending_bytes = b"".join(self._pending), [], 0
         self._file.write(self._offset, data)
         self._offset += len(data)
 
-    def _ensure(self, more: int) -> None:
+    def _allocate_ahead(self, more: int) -> None:
         needed = self._offset + self._pending_bytes + more
         if needed > self._allocated:
             assert self._file is not None
@@ -277,7 +279,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
 
     def _keep_spare(self) -> None:
         with suppress(DiskFull):
-            self._ensure(self._spare_bytes)
+            self._allocate_ahead(self._spare_bytes)
 
     def _checkpoint(self, configuration: pb.RaftConfiguration | None = None) -> pb.RaftJournalCheckpoint:
         _, index, term = self._entries[-1]
@@ -293,7 +295,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
     def _open_segment(self, checkpoint: pb.RaftJournalCheckpoint) -> None:
         """Creates the next segment. Raises DiskFull, and then the current one stays in use."""
         name, sequence = _name(self._next_sequence), self._next_sequence
-        data = self._encoded(
+        data = self._encode_record(
             JournalRecord(Kind.CHECKPOINT, sequence, sequence - 1, 0, checkpoint.term, checkpoint.SerializeToString())
         )
         size = ALLOCATION_STEP + (

@@ -27,7 +27,7 @@ from orchestrator.core.consensus import Member
 TYPE = b"\x02"  # the library's command type for membership entries
 
 
-def initial(members: Iterable[Member]) -> pb.RaftConfiguration:
+def initial_configuration(members: Iterable[Member]) -> pb.RaftConfiguration:
     """The first configuration of a cluster: all members are voters."""
     return pb.RaftConfiguration(members=[pb.RaftMember(node_id=m.node_id, address=m.address) for m in members])
 
@@ -55,7 +55,7 @@ def is_same_log(one: str, other: str) -> bool:
     return not one or not other or one == other
 
 
-def names(configuration: pb.RaftConfiguration, node_id: str, log_id: str) -> bool:
+def has_member(configuration: pb.RaftConfiguration, node_id: str, log_id: str) -> bool:
     """Whether the node is a member with this log."""
     present = member(configuration, node_id)
     return present is not None and is_same_log(present.log_id, log_id)
@@ -72,7 +72,7 @@ def with_learner(configuration: pb.RaftConfiguration, new: Member) -> pb.RaftCon
 
     Raises FailedPrecondition if the node is a member with another log.
     """
-    changed = _copied(configuration)
+    changed = _copy_configuration(configuration)
     present = member(changed, new.node_id)
     if present is None:
         changed.members.add(node_id=new.node_id, address=new.address, learner=True, log_id=new.log_id)
@@ -85,7 +85,7 @@ def with_learner(configuration: pb.RaftConfiguration, new: Member) -> pb.RaftCon
     return changed
 
 
-def _copied(configuration: pb.RaftConfiguration) -> pb.RaftConfiguration:
+def _copy_configuration(configuration: pb.RaftConfiguration) -> pb.RaftConfiguration:
     copy = pb.RaftConfiguration()
     copy.CopyFrom(configuration)
     return copy
@@ -93,7 +93,7 @@ def _copied(configuration: pb.RaftConfiguration) -> pb.RaftConfiguration:
 
 def with_vote(configuration: pb.RaftConfiguration, node_id: str) -> pb.RaftConfiguration:
     """Promotes a learner to a voter. Raises NotFound."""
-    changed = _copied(configuration)
+    changed = _copy_configuration(configuration)
     present = member(changed, node_id)
     if present is None:
         raise NotFound(f"manager {node_id} is not a member of the log")
@@ -101,12 +101,14 @@ def with_vote(configuration: pb.RaftConfiguration, node_id: str) -> pb.RaftConfi
     return changed
 
 
-def without(configuration: pb.RaftConfiguration, node_id: str, reachable: frozenset[str]) -> pb.RaftConfiguration:
+def without_member(
+    configuration: pb.RaftConfiguration, node_id: str, reachable: frozenset[str]
+) -> pb.RaftConfiguration:
     """Removes a member. Raises NotFound, or FailedPrecondition if the remaining members would have no quorum."""
     gone = member(configuration, node_id)
     if gone is None:
         raise NotFound(f"manager {node_id} is not a member of the log")
-    changed = _copied(configuration)
+    changed = _copy_configuration(configuration)
     changed.members.remove(gone)
     if not gone.learner:
         rest = voters(changed)

@@ -48,7 +48,7 @@ from orchestrator.core.raft.sealing import sealer_from
 from orchestrator.core.raft.service import RaftService
 from orchestrator.core.raft.snapshots import SnapshotStore
 from orchestrator.core.raft.stalls import StallWatch
-from orchestrator.core.raft.status import answering, member_of, status_of
+from orchestrator.core.raft.status import member_of, responding_members, status_of
 from orchestrator.core.raft.transport import GrpcLinks
 
 log = logging.getLogger(__name__)
@@ -121,7 +121,9 @@ class RaftNode(Consensus):
         self._lock_directory()
         sealer = sealer_from(config.data_key)
         spare = min(config.spare_bytes, shutil.disk_usage(directory.path).total // 20)  # it must not fill a tiny disk
-        journal = Journal(directory, membership.initial(config.initial_members), sealer=sealer, spare_bytes=spare)
+        journal = Journal(
+            directory, membership.initial_configuration(config.initial_members), sealer=sealer, spare_bytes=spare
+        )
         self.member = replace(self.member, log_id=log_id(directory, config.ids, created=journal.created))
         self._links.log_id = self.member.log_id
         snapshots = self._links.snapshots = SnapshotStore(directory, sealer, yield_cpu=_yield_cpu)
@@ -209,11 +211,11 @@ class RaftNode(Consensus):
 
     # ---- from the tick thread to the event loop
 
-    def disk_begins(self, peers: list[str], message: pb.RaftMessage) -> None:
+    def disk_sync_started(self, peers: list[str], message: pb.RaftMessage) -> None:
         """Starts the keepalives to `peers` while the tick thread waits for the disk. Called by the core on the tick thread."""
         self._presence.begin(peers, message)
 
-    def disk_ended(self) -> None:
+    def disk_sync_ended(self) -> None:
         """Stops the keepalives, because the disk has responded. Called by the core on the tick thread."""
         self._presence.end()
 
@@ -280,9 +282,11 @@ class RaftNode(Consensus):
             raise InvalidArgument(
                 f"one write may have at most {MAX_COMMAND_BYTES >> 20} MiB, this one has {len(command)} bytes"
             )
-        return await self._decided(command, timeout, lambda core, proposal: core.propose(proposal))
+        return await self._submit_and_wait(command, timeout, lambda core, proposal: core.propose(proposal))
 
-    async def _decided(self, command: bytes, timeout: float, begin: Callable[[Core, Proposal], None]) -> Committed:
+    async def _submit_and_wait(
+        self, command: bytes, timeout: float, begin: Callable[[Core, Proposal], None]
+    ) -> Committed:
         core = self._running()
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Outcome] = loop.create_future()
@@ -307,7 +311,7 @@ class RaftNode(Consensus):
 
     async def read_barrier(self, *, timeout: float) -> int:
         core = self._running()
-        index = core.read_alone() or await self._mailbox.call(
+        index = core.single_voter_read_index() or await self._mailbox.call(
             lambda done: self._links.post(core.read, done),
             timeout,
             "no majority of managers confirmed in time that this one still leads; repeat later",
@@ -409,16 +413,16 @@ class RaftNode(Consensus):
             if len(membership.voters(self._configuration)) == 1:
                 raise FailedPrecondition(f"manager {node_id} is the last one; a swarm cannot be without a manager")
             await self.transfer_leadership(None, timeout=timeout)
-            await leave_cluster([m.address for m in self._others()], self.config.tls(), timeout)
+            await leave_cluster([m.address for m in self._other_members()], self.config.tls(), timeout)
             return
         core = self._running()
-        await self._change(lambda now: membership.without(now, node_id, answering(core)), timeout)
+        await self._change(lambda now: membership.without_member(now, node_id, responding_members(core)), timeout)
 
-    def _others(self) -> list[Member]:
+    def _other_members(self) -> list[Member]:
         return [member for member in self.members() if member.node_id != self.config.member.node_id]
 
     async def _change(self, change: Change, timeout: float) -> Committed:
-        return await self._decided(
+        return await self._submit_and_wait(
             b"", timeout, lambda core, proposal: self._links.post(core.change_configuration, change, proposal)
         )
 

@@ -12,11 +12,11 @@ from dataclasses import dataclass
 
 from swarm.v1 import raft_pb2 as pb
 
-LONGEST = 10.0  # seconds
+MAX_KEEPALIVE_SECONDS = 10.0  # seconds
 
 
 @dataclass(frozen=True)
-class _Held:
+class _PendingSync:
     peers: Sequence[str]
     message: pb.RaftMessage
     since: float
@@ -31,7 +31,7 @@ class Presence:
         self._transmit = transmit
         self._period = period
         self._clock = clock
-        self._held: _Held | None = None
+        self._held: _PendingSync | None = None
         self._has_work = threading.Event()  # an idle member syncs nothing, so this thread sleeps
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
@@ -45,7 +45,7 @@ class Presence:
         self._has_work.set()
 
     def begin(self, peers: Sequence[str], message: pb.RaftMessage) -> None:
-        self._held = _Held(peers, message, self._clock())
+        self._held = _PendingSync(peers, message, self._clock())
         self._has_work.set()
 
     def end(self) -> None:
@@ -61,7 +61,7 @@ class Presence:
     def send_keepalives(self) -> None:
         """Sends one message to each peer if the tick thread has been blocked for longer than the period."""
         held = self._held
-        if held is None or not self._period <= self._clock() - held.since <= LONGEST:
+        if held is None or not self._period <= self._clock() - held.since <= MAX_KEEPALIVE_SECONDS:
             return
         for peer in held.peers:
             message = pb.RaftMessage()

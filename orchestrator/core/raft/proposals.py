@@ -80,11 +80,11 @@ class Proposal:
             self.end(NotLeader("this manager does not lead; nothing was written, repeat it"))
 
 
-def overwritten() -> SwarmError:
+def overwritten_error() -> SwarmError:
     return Unavailable("leadership changed before the write was replicated; it was not written, repeat it")
 
 
-def leadership_lost() -> SwarmError:
+def leadership_lost_error() -> SwarmError:
     return OutcomeUnknown(
         "leadership changed while the write was being replicated; it may or may not have happened. Repeat it with the "
         "same request id"

@@ -75,7 +75,7 @@ def force_new_cluster(
             lost=tuple(Member(m.node_id, m.address) for m in lost),
         )
         if not dry_run:
-            alone = membership.initial([member])
+            alone = membership.initial_configuration([member])
             alone.lost.extend([*current.lost, *(m.node_id for m in lost)])
             # Use a new term: lost members may still write entries in the old one, and these must not be mistaken for
             # ours.
@@ -159,7 +159,7 @@ def restore(
     if directory.names():
         raise FailedPrecondition(f"{state_directory} is not empty; a snapshot is restored into a new manager only")
     source = SnapshotStore(LocalDirectory(path.parent))
-    alone = membership.initial([member])
+    alone = membership.initial_configuration([member])
     sealer = sealer_from(data_key)
     target = SnapshotStore(directory, sealer)
     target.write(summary.index, summary.term, alone, source.chunks(source.describe(path.name)))

@@ -183,7 +183,7 @@ class Replication(Elections):
             if not delivered:
                 progress.snapshot_sent = 0
 
-    def behind_up_to(self) -> int:
+    def slowest_member_index(self) -> int:
         """The last entry that every connected member has, or will have after installing the snapshot that it was sent.
 
         The log should keep the entries after it, because some member still needs them. If this member does not lead, or

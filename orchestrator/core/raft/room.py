@@ -35,20 +35,20 @@ def successor(voters: Sequence[Voter], leader: str) -> str | None:
     return max(able, key=lambda voter: voter.match_index).node_id
 
 
-def obstacle(voters: Sequence[Voter]) -> str:
+def why_no_majority_can_write(voters: Sequence[Voter]) -> str:
     """Why full disks keep every majority from storing a write now. Empty if they do not."""
     full = [voter for voter in voters if voter.answers and voter.full]
     if not full or sum(voter.can_write for voter in voters) * 2 > len(voters):
         return ""
     away = [voter for voter in voters if not voter.answers]
-    also = f", {_named(away)} cannot be reached" if away else ""
+    also = f", {_describe_managers(away)} cannot be reached" if away else ""
     able = sum(voter.can_write for voter in voters)
     return (
-        f"there is no room on the disk of {_named(full)}{also}: of {len(voters)} managers only {able} could store a write "
-        f"and {len(voters) // 2 + 1} are needed; free some space there"
+        f"there is no room on the disk of {_describe_managers(full)}{also}: of {len(voters)} managers only {able} "
+        f"could store a write and {len(voters) // 2 + 1} are needed; free some space there"
     )
 
 
-def _named(voters: Sequence[Voter]) -> str:
+def _describe_managers(voters: Sequence[Voter]) -> str:
     names = " and ".join(f"{voter.node_id} ({voter.address})" for voter in voters)
     return f"manager{'s' if len(voters) > 1 else ''} {names}"

@@ -150,7 +150,7 @@ class SnapshotStore:
         The parts stay readable even if the file is removed meanwhile.
         """
         file = self._directory.open(snapshot.name)
-        size = self._size_opened(file, snapshot.name)
+        size = self._decrypted_size(file, snapshot.name)
 
         def read() -> Iterator[bytes]:
             try:
@@ -164,7 +164,7 @@ class SnapshotStore:
         return size, read()
 
     @staticmethod
-    def _size_opened(file: StoredFile, name: str) -> int:
+    def _decrypted_size(file: StoredFile, name: str) -> int:
         offset, size, end = 0, 0, file.size()
         while offset < end:
             head = file.read(offset, _BLOCK.size)

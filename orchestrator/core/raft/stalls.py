@@ -10,10 +10,10 @@ from collections.abc import Callable
 
 from swarm.concurrency.timers import aligned
 
-from orchestrator.core.raft.presence import LONGEST
+from orchestrator.core.raft.presence import MAX_KEEPALIVE_SECONDS
 
 INTERVAL = 1.0  # seconds
-CHECKS = round(LONGEST / INTERVAL)  # they are counted, so a pause of the whole process is no stall
+CHECKS = round(MAX_KEEPALIVE_SECONDS / INTERVAL)  # they are counted, so a pause of the whole process is no stall
 MAX_LOOP_STALL = 10.0  # seconds; if the event loop is blocked for longer, the tick thread pauses
 
 

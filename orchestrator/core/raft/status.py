@@ -10,7 +10,7 @@ def status_of(
     core: Core, configuration: pb.RaftConfiguration, leadership: Leadership, moved_to: str
 ) -> ConsensusStatus:
     leader_id = leadership.leader_id
-    reachable = core.in_touch()
+    reachable = core.connected_member_ids()
     if leadership.is_leader:  # a stopped process keeps its connections, but does not respond
         reachable &= core.reachable()
     own_id = core.own_id
@@ -34,9 +34,9 @@ def member_of(entry: pb.RaftMember) -> Member:
     return Member(entry.node_id, entry.address, entry.log_id)
 
 
-def answering(core: Core) -> frozenset[str]:
+def responding_members(core: Core) -> frozenset[str]:
     """The members that are connected and respond to this leader.
 
     A new leader assumes at first that all members respond, so the connection is checked too.
     """
-    return core.reachable() & (core.in_touch() | {core.own_id})
+    return core.reachable() & (core.connected_member_ids() | {core.own_id})

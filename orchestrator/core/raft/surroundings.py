@@ -17,14 +17,14 @@ class Background(Protocol):
 class Observer(Protocol):
     """Gets the core's events. Its methods run on the tick thread and must return at once."""
 
-    def disk_begins(self, peers: list[str], message: pb.RaftMessage) -> None:
+    def disk_sync_started(self, peers: list[str], message: pb.RaftMessage) -> None:
         """The tick thread starts to sync the disk, and sends nothing until `disk_ended`.
 
         Meanwhile the observer may send `message` to `peers`, to show that this member is alive.
         """
         ...
 
-    def disk_ended(self) -> None: ...
+    def disk_sync_ended(self) -> None: ...
 
     def leadership_changed(self, leadership: Leadership) -> None: ...
 

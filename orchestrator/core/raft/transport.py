@@ -147,7 +147,7 @@ class _Link:
         """
         threading.Thread(target=_nothing, daemon=True).start()
         try:
-            return rpc.RaftStub(channel).Exchange(self._frames(outgoing), metadata=addressed_to(self.node))
+            return rpc.RaftStub(channel).Exchange(self._frames(outgoing), metadata=log_id_metadata(self.node))
         except RuntimeError:
             self._transport.stuck_channels.append(channel)
             self._channel = None
@@ -296,7 +296,7 @@ class GrpcLinks(Links):
             channel = open_blocking_channel(node.address, self.tls(), node.id)
             try:
                 rpc.RaftStub(channel).InstallSnapshot(
-                    _snapshot_parts(offer, parts), timeout=_SNAPSHOT_TIMEOUT, metadata=addressed_to(node)
+                    _snapshot_parts(offer, parts), timeout=_SNAPSHOT_TIMEOUT, metadata=log_id_metadata(node)
                 )
                 delivered = True
             finally:
@@ -315,10 +315,10 @@ class GrpcLinks(Links):
     # ---- from the links' threads and the event loop
 
     def post_up(self, link: _Link) -> None:
-        self.post(self._if_linked, "link_up", link)
+        self.post(self._deliver_if_current_link, "link_up", link)
 
     def post_down(self, link: _Link) -> None:
-        self.post(self._if_linked, "link_down", link)
+        self.post(self._deliver_if_current_link, "link_down", link)
 
     def post_refusal(self, refusal: SwarmError) -> None:
         """Stops this member if another member refused it with `HistoryCut`.
@@ -328,7 +328,7 @@ class GrpcLinks(Links):
         if isinstance(refusal, HistoryCut):
             self.post(_stop_with, refusal)
 
-    def _if_linked(self, event: str, link: _Link, *arguments: Any) -> None:
+    def _deliver_if_current_link(self, event: str, link: _Link, *arguments: Any) -> None:
         """Passes on an event, unless a newer link to the same member has replaced this one."""
         if self.receiver is not None and self._links.get(link.node.id) is link:
             getattr(self.receiver, event)(link.node.id, *arguments)
@@ -338,29 +338,29 @@ class GrpcLinks(Links):
 
         The member may have started a new log since then.
         """
-        self.post(self._if_linked, "message_received", link, message)
+        self.post(self._deliver_if_current_link, "message_received", link, message)
 
     def post_message(self, node_id: str, message: pb.RaftMessage) -> None:
-        self.post(self._message, node_id, message)
+        self.post(self._deliver_message, node_id, message)
 
-    def _message(self, node_id: str, message: pb.RaftMessage) -> None:
+    def _deliver_message(self, node_id: str, message: pb.RaftMessage) -> None:
         if self.receiver is not None:
             self.receiver.message_received(node_id, message)
 
     def post_alive(self, node_id: str) -> None:
-        self.post(self._alive, node_id)
+        self.post(self._deliver_peer_alive, node_id)
 
-    def _alive(self, node_id: str) -> None:
+    def _deliver_peer_alive(self, node_id: str) -> None:
         if self.receiver is not None:
             self.receiver.peer_alive(node_id)
 
     def post_reading(self, link: _Link) -> None:
-        self.post(self._if_linked, "peer_reading", link)
+        self.post(self._deliver_if_current_link, "peer_reading", link)
 
     def post_snapshot(self, node_id: str, offer: pb.RaftSnapshotOffer, name: str) -> None:
-        self.post(self._snapshot, node_id, offer, name)
+        self.post(self._deliver_snapshot, node_id, offer, name)
 
-    def _snapshot(self, node_id: str, offer: pb.RaftSnapshotOffer, name: str) -> None:
+    def _deliver_snapshot(self, node_id: str, offer: pb.RaftSnapshotOffer, name: str) -> None:
         if self.receiver is not None:
             self.receiver.snapshot_received(node_id, offer, name)
 
@@ -375,14 +375,14 @@ class GrpcLinks(Links):
     def close_session(self, node_id: str, session: ResponseQueue) -> None:
         if self._sessions.get(node_id) is session:
             del self._sessions[node_id]
-            self.post(self._gone, node_id)
+            self.post(self._deliver_peer_gone, node_id)
 
-    def _gone(self, node_id: str) -> None:
+    def _deliver_peer_gone(self, node_id: str) -> None:
         if self.receiver is not None:
             self.receiver.peer_gone(node_id)
 
 
-def addressed_to(node: MemberNode) -> tuple[tuple[str, str], ...]:
+def log_id_metadata(node: MemberNode) -> tuple[tuple[str, str], ...]:
     """The gRPC metadata that names the log of `node`. The peer refuses the call if it has started another log."""
     return ((_LOG_KEY, node.log_id),)
 

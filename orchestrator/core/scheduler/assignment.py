@@ -22,18 +22,18 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.queries.clones import closed_egress
 from orchestrator.core.queries.isolated_nodes import is_isolated_node
-from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
-from orchestrator.core.queries.pods import listed_sidecars, pod_of_task, sidecar_task
+from orchestrator.core.queries.node_filters import Refusals, explain_one, full_demand
+from orchestrator.core.queries.pods import listed_sidecars, pod_revision_of, sidecar_task
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.quorums import MemberId, forms_quorum, member_id
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.scheduler.members import destinations
 from orchestrator.core.scheduler.node_cache import NodeCache
-from orchestrator.core.scheduler.reserve import node_with_reserve, with_reserve
-from orchestrator.core.scheduler.yielding import displaced_by
+from orchestrator.core.scheduler.reserve import node_with_usable_reserve, with_reserve_as_free
+from orchestrator.core.scheduler.yielding import tasks_to_preempt
 from orchestrator.core.store import Change, SetDesiredState, Snapshot, Update, copy_of
-from orchestrator.core.store.decisions import Waiting, waiting_because
-from orchestrator.core.store.states import holds_place, is_live
+from orchestrator.core.store.decisions import Waiting, set_waiting_reason
+from orchestrator.core.store.states import holds_node_resources, is_live
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.task_table import slot_key
 from orchestrator.core.volumes import anonymous
@@ -53,18 +53,18 @@ class Assigner:
         self.tallies = self.cache.tallies
         self.displaced: set[str] = set()  # ids of the tasks with low priority that must stop
         self.at = timestamp(self.now)
-        self.demand = whole_demand(self.snapshot, self.revision.service_id, self.revision.spec.task)
+        self.demand = full_demand(self.snapshot, self.revision.service_id, self.revision.spec.task)
         service = self.snapshot.services.get(self.revision.service_id)
         has_quorum = service is not None and forms_quorum(self.snapshot, service)
         self.places = destinations(self.snapshot, service) if service and has_quorum else {}
         self.places.update((id_, node_id) for id_, node_id in self.members.items() if id_ in self.places)
 
     def wait(self, task: Task, reason: Waiting) -> Iterable[Change]:
-        return waiting_because(self.now, task, reason)
+        return set_waiting_reason(self.now, task, reason)
 
     def try_node(self, task: Task, found: NodeTally, refusals: Refusals, *, has_data: bool = False) -> Change | None:
         """Assigns a task to a given node. If the node cannot run it, adds the reason to `refusals` and returns None."""
-        if self._came_with_partner(task, found):
+        if self._was_planned_with_main_task(task, found):
             return self.assign(task, found)
         static = self.demand.static_refusal(found.node, refusals, has_data=has_data)
         reason = static or self.demand.dynamic_refusal(found, task, refusals)
@@ -72,11 +72,11 @@ class Assigner:
             return self.assign(task, found)
         if not static and (assigned := self.assign_as_successor(task, lambda other: other is found)) is not None:
             return assigned
-        self.displaced.update(displaced_by(self.snapshot, task, self.demand, [found]))
+        self.displaced.update(tasks_to_preempt(self.snapshot, task, self.demand, [found]))
         refusals.add(reason)
         return None
 
-    def _came_with_partner(self, task: Task, found: NodeTally) -> bool:
+    def _was_planned_with_main_task(self, task: Task, found: NodeTally) -> bool:
         """Whether this is a sidecar that was planned for when its main task got this node, and may be assigned at once.
 
         It may not if it avoids a service there, or if its predecessor still holds the generic resources that it
@@ -93,20 +93,24 @@ class Assigner:
         None if the task does not fit there."""
         if (leaving := self._predecessor_with_room(task, is_suitable)) is not None:
             return self._take_over(task, self.tallies[leaving.node_id], leaving)
-        found = self.tallies.get(node_with_reserve(self.snapshot, task, self.demand.resources))
+        found = self.tallies.get(node_with_usable_reserve(self.snapshot, task, self.demand.resources))
         if found is None or not is_suitable(found) or self._has_predecessor_on(task, found):
             return None
-        return None if self.demand.dynamic_refusal(with_reserve(found), task, Refusals()) else self.assign(task, found)
+        return (
+            None
+            if self.demand.dynamic_refusal(with_reserve_as_free(found), task, Refusals())
+            else self.assign(task, found)
+        )
 
     def _has_predecessor_on(self, task: Task, found: NodeTally) -> bool:
         slot = self.snapshot.tasks.in_slot(task.service_id, slot_key(task))
-        return any(other.node_id == found.node.id and holds_place(other) for other in slot)
+        return any(other.node_id == found.node.id and holds_node_resources(other) for other in slot)
 
     def _predecessor_with_room(self, task: Task, is_suitable: Callable[[NodeTally], bool]) -> Task | None:
         """The predecessor of a task in its slot, if its node will have room for the task after the predecessor has stopped."""
         for other in self.snapshot.tasks.in_slot(task.service_id, slot_key(task)):
             found = self.tallies.get(other.node_id)
-            if other.id == task.id or found is None or not holds_place(other) or not is_suitable(found):
+            if other.id == task.id or found is None or not holds_node_resources(other) or not is_suitable(found):
                 continue
             yields = bool(other.resources) and has_low_priority(self.snapshot, task.service_name)
             if (yields or task.desired_state != TASK_STATE_READY) and not is_live(other):
@@ -116,12 +120,12 @@ class Assigner:
         return None
 
     def _fits_without(self, task: Task, other: Task, found: NodeTally) -> bool:
-        old = pod_of_task(self.snapshot, other)
+        old = pod_revision_of(self.snapshot, other)
         if old is None:
             return False
         held, wanted = old.spec.task.reservations, self.demand.resources
-        if found.node.id == node_with_reserve(self.snapshot, task, wanted):
-            found = with_reserve(found)
+        if found.node.id == node_with_usable_reserve(self.snapshot, task, wanted):
+            found = with_reserve_as_free(found)
         free_memory = max(0, found.memory_bytes + held.memory_bytes)
         if wanted.nano_cpus > found.nano_cpus + held.nano_cpus or wanted.memory_bytes > free_memory:
             return False
@@ -167,7 +171,7 @@ class Assigner:
         if is_isolated_node(self.snapshot, found.node.id):
             assigned.team_limits.egress.CopyFrom(closed_egress())
         assigned.inherited.extend(
-            each.volume for each in anonymous.of_task(self.snapshot, task) if each.node_id == found.node.id
+            each.volume for each in anonymous.inherited_by_task(self.snapshot, task) if each.node_id == found.node.id
         )
         if self.places:
             self.places[member_id(task)] = self.members[member_id(task)] = found.node.id

@@ -12,9 +12,9 @@ from itertools import permutations
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.v1.types_pb2 import TASK_STATE_SHUTDOWN, Node, Task, TaskSpec
 
-from orchestrator.core.queries.node_filters import Refusals, whole_demand
+from orchestrator.core.queries.node_filters import Refusals, full_demand
 from orchestrator.core.queries.quorums import members_of
-from orchestrator.core.queries.tallies import tally
+from orchestrator.core.queries.tallies import tally_node
 from orchestrator.core.scheduler.node_cache import NodeCache
 from orchestrator.core.store import Change, SetDesiredState, Snapshot
 from orchestrator.core.store.changes import key_of_change
@@ -24,7 +24,7 @@ from orchestrator.core.volumes.locations import locate
 
 
 @dataclass
-class _Update:
+class _BlockedUpdate:
     """An update of a service whose new tasks found no node."""
 
     new: Task  # one of them
@@ -40,8 +40,8 @@ def break_deadlock(
     It stops as few tasks as possible. `decided` is the scheduler's changes for the `pending` tasks in this step."""
     ways: list[list[Task]] = []
     for one, other in permutations(_blocked_updates(snapshot, pending, decided, cache), 2):
-        if any(_in_the_way(snapshot, other, of=one)):
-            ways += _in_the_way(snapshot, one, of=other)
+        if any(_blocking_tasks_by_node(snapshot, other, of=one)):
+            ways += _blocking_tasks_by_node(snapshot, one, of=other)
     ways = [tasks for tasks in ways if not _endangers_quorum(snapshot, tasks)]
     return [SetDesiredState(task.id, TASK_STATE_SHUTDOWN) for task in min(ways, key=len, default=())]
 
@@ -58,11 +58,11 @@ def _endangers_quorum(snapshot: Snapshot, tasks: Sequence[Task]) -> bool:
 
 def _blocked_updates(
     snapshot: Snapshot, pending: Iterable[Task], decided: Iterable[Change], cache: NodeCache
-) -> list[_Update]:
+) -> list[_BlockedUpdate]:
     """The updates whose new tasks found no node. Only services that avoid others or are avoided count."""
     waiting = [task for task in pending if is_unplaceable(task)]
     changed = {id_ for _, id_ in map(key_of_change, decided)} if waiting else set()
-    updates: dict[str, _Update] = {}
+    updates: dict[str, _BlockedUpdate] = {}
     for task in waiting:
         revision = snapshot.revisions.get(task.revision_id)
         if revision is None or task.id in changed:
@@ -70,16 +70,18 @@ def _blocked_updates(
         if revision.spec.task.placement.avoid or task.service_name in cache.avoided:
             for old in snapshot.tasks.in_slot(task.service_id, slot_key(task)):
                 if old.revision_id != revision.id and old.node_id in snapshot.nodes and is_live(old):
-                    updates.setdefault(task.service_id, _Update(task, revision.spec.task)).old.append(old)
+                    updates.setdefault(task.service_id, _BlockedUpdate(task, revision.spec.task)).old.append(old)
     return [update for _, update in sorted(updates.items())]
 
 
-def _in_the_way(snapshot: Snapshot, update: _Update, *, of: _Update) -> Iterator[list[Task]]:
+def _blocking_tasks_by_node(snapshot: Snapshot, update: _BlockedUpdate, *, of: _BlockedUpdate) -> Iterator[list[Task]]:
     """Yields the old tasks of `update` that are the only obstacle for the new task of `of` on a node, one list per
     node."""
     for old in update.old:
         node = snapshot.nodes[old.node_id]
-        is_avoided = old.service_name in tally(snapshot, node).conflicts(of.new.service_name, of.spec.placement.avoid)
+        is_avoided = old.service_name in tally_node(snapshot, node).conflicts(
+            of.new.service_name, of.spec.placement.avoid
+        )
         if is_avoided and would_fit_without(snapshot, of.new, of.spec, node, old.revision_id):
             yield [
                 each
@@ -90,9 +92,9 @@ def _in_the_way(snapshot: Snapshot, update: _Update, *, of: _Update) -> Iterator
 
 def would_fit_without(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node, revision_id: str) -> bool:
     """Whether `task` does not fit on the node now, but would if the tasks of this revision were gone."""
-    demand, location = whole_demand(snapshot, task.service_id, spec), locate(snapshot, task, spec)
+    demand, location = full_demand(snapshot, task.service_id, spec), locate(snapshot, task, spec)
     only_node = task.node_id or (location.node_id if location and location.is_required else "")
     if only_node not in ("", node.id) or demand.static_refusal(node, Refusals()):
         return False
-    is_refused = demand.dynamic_refusal(tally(snapshot, node), task, Refusals()) is not None
-    return is_refused and not demand.dynamic_refusal(tally(snapshot, node, without=revision_id), task, Refusals())
+    is_refused = demand.dynamic_refusal(tally_node(snapshot, node), task, Refusals()) is not None
+    return is_refused and not demand.dynamic_refusal(tally_node(snapshot, node, without=revision_id), task, Refusals())

@@ -5,18 +5,18 @@ from collections.abc import Iterator, Sequence
 from swarm.v1.types_pb2 import Node, Task, Volume
 
 from orchestrator.core.queries.node_filters import Demand, Refusals
-from orchestrator.core.queries.tallies import tally
+from orchestrator.core.queries.tallies import tally_node
 from orchestrator.core.scheduler.members import ranking_for_move
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.copies import can_receive, can_run, demands_on, siblings
+from orchestrator.core.volumes.copies import can_receive, can_run, demands_on, sibling_volumes
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.homes import copies_of, users_of
-from orchestrator.core.volumes.slot_data import in_place_of
+from orchestrator.core.volumes.slot_data import placeholder_task
 from orchestrator.core.volumes.slots import volumes_of
 from orchestrator.core.volumes.stranded import DataPlace, places_of
 
 
-def node_for_empty(snapshot: Snapshot, volume: Volume) -> Node | None:
+def node_for_empty_volume(snapshot: Snapshot, volume: Volume) -> Node | None:
     """The node on which a volume's tasks should start with an empty volume. None if no node can run them.
 
     It prefers the node with the other data of these tasks, then one with room. Next it prefers one without their other
@@ -24,15 +24,15 @@ def node_for_empty(snapshot: Snapshot, volume: Volume) -> Node | None:
     name, demands = volume.spec.name, demands_on(snapshot, volume)
     places = places_of(snapshot, name)
     left = {each.data.node_id for each in places}
-    tasks = [in_place_of(each.service, each.data.slot) for each in places]
+    tasks = [placeholder_task(each.service, each.data.slot) for each in places]
     leaving = [(task.service_id, task.slot) for task in tasks]
     rankings = [ranking_for_move(snapshot, service, leaving) for service in users_of(snapshot, volume)]
-    beside = set(_other_data(snapshot, volume, places)) - left
+    beside = set(_nodes_with_other_data(snapshot, volume, places)) - left
     holders = {node.id for node in snapshot.nodes.with_volume(name)}
     with_copy = {copy.node.id for copy in copies_of(snapshot, volume)}
 
     def rank(node: Node) -> tuple[bool, bool, bool, list[int], bool, int, str]:
-        found = tally(snapshot, node)
+        found = tally_node(snapshot, node)
         is_full = not all(has_room(snapshot, node, each, task) for each in demands for task in tasks[:1])
         crowding = max((ranking(node) for ranking in rankings), default=[])
         return node.id not in beside, node.id in left, is_full, crowding, node.id in holders, found.tasks, node.id
@@ -44,13 +44,13 @@ def node_for_empty(snapshot: Snapshot, volume: Volume) -> Node | None:
 
 
 def has_room(snapshot: Snapshot, node: Node, demand: Demand, task: Task) -> bool:
-    return demand.dynamic_refusal(tally(snapshot, node), task, Refusals()) is None
+    return demand.dynamic_refusal(tally_node(snapshot, node), task, Refusals()) is None
 
 
-def _other_data(snapshot: Snapshot, volume: Volume, places: Sequence[DataPlace]) -> Iterator[str]:
+def _nodes_with_other_data(snapshot: Snapshot, volume: Volume, places: Sequence[DataPlace]) -> Iterator[str]:
     """The nodes where these slots have their other volumes and directories."""
-    yield from (each.home.promoted_node_id or each.home.node_id for each in siblings(snapshot, volume))
+    yield from (each.home.promoted_node_id or each.home.node_id for each in sibling_volumes(snapshot, volume))
     for place in places:
-        task = in_place_of(place.service, place.data.slot)
+        task = placeholder_task(place.service, place.data.slot)
         yield from (each.node_id for each in volumes_of(snapshot, task, place.service.spec.task))
         yield from (each.data.node_id for each in directories_of(snapshot, task))

@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.isolated_nodes import nodes_closed_to
+from orchestrator.core.queries.isolated_nodes import nodes_refusing_task
 from orchestrator.core.queries.node_filters import Refusals, explain, explain_one
 from orchestrator.core.scheduler.assignment import Assigner
 from orchestrator.core.scheduler.placement import Placement
@@ -37,23 +37,23 @@ from orchestrator.core.volumes.contents import awaited_node
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.homes import set_primary, volumes_with_primary
 from orchestrator.core.volumes.locations import Location, SharedVolumes, awaited_anonymous, locate
-from orchestrator.core.volumes.shared_storage import why_not_alone
+from orchestrator.core.volumes.shared_storage import why_waits_for_old_writer
 from orchestrator.core.volumes.slots import (
     local_volumes,
 )
 from orchestrator.core.volumes.waits import (
     REMOVED,
-    waits_at,
+    status_for_location,
     why_missing,
     why_not_on_primary,
-    why_removed,
     why_undecided,
+    why_waits_for_removed_node,
 )
 from orchestrator.core.volumes.writers import OldWriters
 
 
 @dataclass
-class Group:
+class RevisionGroup:
     """Places the waiting tasks of one revision, each on the node with its slot's data if it has any."""
 
     assigner: Assigner
@@ -64,19 +64,19 @@ class Group:
     def __post_init__(self) -> None:
         self.snapshot, self.now, self.cache = self.assigner.snapshot, self.assigner.now, self.assigner.cache
         self.spec = self.assigner.revision.spec.task
-        self.closed = nodes_closed_to(self.snapshot, self.spec)
+        self.closed = nodes_refusing_task(self.snapshot, self.spec)
         self.placement = Placement(self.assigner, self.sharing, self.closed)
         self.wakes: list[float] = []  # when tasks no longer wait for their data
 
     def place(self, tasks: Sequence[Task]) -> Iterable[Change]:
         """Assigns each task to a node, or writes into its status why it waits."""
-        if not (self.spec.container.mounts or self.closed or any(map(self._follows_anonymous, tasks))):
+        if not (self.spec.container.mounts or self.closed or any(map(self._depends_on_anonymous_volume, tasks))):
             yield from self._place_all(tasks, may_have_data=False)
             return
         others = []
         for task in tasks:  # one by one, because the first may choose the primary node of the others
             volumes = self._volumes_with_primary(task)
-            if reason := self._why_not_yet(task, volumes):
+            if reason := self._why_task_must_wait(task, volumes):
                 yield from self.assigner.wait(task, reason)
             elif volumes:
                 yield from self._place_with_primary(task, volumes)
@@ -84,29 +84,29 @@ class Group:
                 others.append(task)
         yield from self._admit(others, self._place_all(others))
 
-    def _follows_anonymous(self, task: Task) -> bool:
-        return bool(anonymous.of_task(self.snapshot, task) or waits_for_last_write(self.snapshot, task))
+    def _depends_on_anonymous_volume(self, task: Task) -> bool:
+        return bool(anonymous.inherited_by_task(self.snapshot, task) or waits_for_last_write(self.snapshot, task))
 
     def _volumes_with_primary(self, task: Task) -> list[Volume]:
         found = volumes_with_primary(self.snapshot, self.spec, task.service_name, task.slot)
         return [self.new_primaries.get(volume.id, volume) for volume in found]
 
     @cached_property
-    def _unreported(self) -> str:
+    def _why_volumes_unknown(self) -> str:
         """Why the revision's tasks must wait after a recovery: a node has yet to report its volumes. Empty
         otherwise."""
         has_volumes = any(local_volumes(self.snapshot, self.spec, with_fresh=False))
         awaited = awaited_node(self.snapshot) if has_volumes else None
         return "" if awaited is None else f"waits for {node_name(awaited)} to report its volumes after a recovery"
 
-    def _why_not_yet(self, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
+    def _why_task_must_wait(self, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
         """Why the task may start on no node at all. `volumes` are those that have a primary node, or will get one."""
-        if message := self._unreported or self.writers.why_wait(task, self.spec):
+        if message := self._why_volumes_unknown or self.writers.why_wait(task, self.spec):
             return Waiting(message)
         return (
-            why_not_alone(self.snapshot, task, self.spec)
+            why_waits_for_old_writer(self.snapshot, task, self.spec)
             or waits_for_last_write(self.snapshot, task)
-            or why_removed(self.snapshot, task, self.spec)
+            or why_waits_for_removed_node(self.snapshot, task, self.spec)
             or why_undecided(self.snapshot, volumes)
             or why_not_on_primary(self.snapshot, task, [each for each in volumes if each.home.node_id])
         )
@@ -130,9 +130,9 @@ class Group:
         for task in sorted(tasks, key=lambda task: not task.node_id):
             location = self._locate(task) if may_have_data else None
             if task.node_id and not (location and isinstance(location.data, Volume)):
-                yield from self._place_bound(task)
+                yield from self._place_on_preassigned_node(task)
             elif location and not isinstance(location.data, SharedVolumes):
-                if not (yield from self._return_to(task, location)):
+                if not (yield from self._assign_to_data_node(task, location)):
                     free.append(task)
             else:
                 free.append(task)
@@ -141,7 +141,7 @@ class Group:
                 yield from self.placement.place_beside(task, partner)
         elif self.sharing.linked.ids:
             for task in free:  # one by one, because the first may choose the node of the others
-                if not ((location := self._locate(task)) and (yield from self._return_to(task, location))):
+                if not ((location := self._locate(task)) and (yield from self._assign_to_data_node(task, location))):
                     yield from self.placement.place_anywhere([task])
         else:
             yield from self.placement.place_anywhere(free)
@@ -156,7 +156,7 @@ class Group:
         Only nodes that meet the revision's constraints are chosen. But replicas that share their files wait for the
         node that has them, because another node would have different files."""
         linked, tallies, constraints = self.sharing.linked, self.cache.tallies, self.assigner.demand.constraints
-        if (home := self.sharing.home_of_replicas) and home not in self.snapshot.nodes:
+        if (home := self.sharing.node_of_shared_files) and home not in self.snapshot.nodes:
             return [home]
         ids = {linked.last_node, *(found.node.id for each in linked.ids for found in self.cache.nodes_with(each))}
         used = filter(linked.are_on, (tallies[node_id] for node_id in sorted(ids) if node_id in tallies))
@@ -166,9 +166,11 @@ class Group:
         best = [found.node.id for found in allowed if self.sharing.distance(found) == nearest]
         return best or ([home] if home else [])
 
-    def _return_to(self, task: Task, location: Location) -> Generator[Change, None, bool]:
+    def _assign_to_data_node(self, task: Task, location: Location) -> Generator[Change, None, bool]:
         """Assigns a task to the node with its data, or lets it wait for that node. Returns False if any node will do."""
-        if isinstance(location.data, SlotData | None) and (waiting := self._why_missing(task, location.node_id)):
+        if isinstance(location.data, SlotData | None) and (
+            waiting := self._why_data_is_missing(task, location.node_id)
+        ):
             yield from self.assigner.wait(task, waiting)
             return True
         refusals = Refusals()
@@ -183,20 +185,20 @@ class Group:
 
     def _wait_for(self, location: Location, why: str) -> Waiting:
         self.wakes.append(location.awaited_until)
-        return waits_at(self.snapshot, self.spec, location, why)
+        return status_for_location(self.snapshot, self.spec, location, why)
 
-    def _place_bound(self, task: Task) -> Iterable[Change]:
+    def _place_on_preassigned_node(self, task: Task) -> Iterable[Change]:
         """Places a task whose node a global service or rebalancing has chosen."""
         found, refusals = self.cache.tallies.get(task.node_id), Refusals()
         if found is None:
             return self.assigner.wait(task, Waiting("its node is no longer part of the swarm"))
-        if waiting := self._why_missing(task, task.node_id):
+        if waiting := self._why_data_is_missing(task, task.node_id):
             return self.assigner.wait(task, waiting)
         if (assigned := self.assigner.try_node(task, found, refusals, has_data=leaves_files(self.spec))) is not None:
             return [assigned]
         return self.assigner.wait(task, Waiting(explain(refusals, self.assigner.demand), TASK_CAUSE_NO_SUITABLE_NODE))
 
-    def _why_missing(self, task: Task, node_id: str) -> Waiting | None:
+    def _why_data_is_missing(self, task: Task, node_id: str) -> Waiting | None:
         node = self.snapshot.nodes[node_id]
         is_up = node.status.state == NODE_STATE_READY  # the remedies need the node
         return why_missing(self.snapshot, task, self.spec, node) if is_up else None
@@ -211,7 +213,7 @@ class Group:
                 if refusal := (
                     self.closed.get(node.id)
                     or why_refused(self.snapshot, assigned, self.spec, node)
-                    or self._why_not_there(assigned)
+                    or self._why_apart_from_anonymous_volumes(assigned)
                 ):
                     self.cache.touch(assigned.node_id)  # its tally has counted the task
                     yield from self.assigner.wait(waiting[assigned.id], refusal)
@@ -220,7 +222,7 @@ class Group:
                 assigned.expected_directories.extend(each.name for each in directories if each.hostname)
             yield change
 
-    def _why_not_there(self, assigned: Task) -> Waiting | None:
+    def _why_apart_from_anonymous_volumes(self, assigned: Task) -> Waiting | None:
         """Why the task must wait, if it was assigned to another node than the one with its anonymous volumes."""
         for location in awaited_anonymous(self.snapshot, assigned, self.now):
             if location.node_id != assigned.node_id:

@@ -1,6 +1,6 @@
 """Keeps the members of a quorum apart: on different nodes, and then in different zones.
 
-The scheduler, drains and rebalancing all rank nodes by `Crowds`. It is only a preference, so a member that has no node to
+The scheduler, drains and rebalancing all rank nodes by `MemberCounts`. It is only a preference, so a member that has no node to
 itself still runs.
 """
 
@@ -32,7 +32,7 @@ def destinations(snapshot: Snapshot, service: Service) -> dict[MemberId, str]:
     return {member.id: destination_of(snapshot, member) for member in members}
 
 
-class Crowds:
+class MemberCounts:
     """Counts the members of a quorum on each node and in each zone, leaving out those in `without`."""
 
     def __init__(self, snapshot: Snapshot, places: Mapping[MemberId, str], without: Iterable[MemberId]) -> None:
@@ -52,7 +52,7 @@ def ranking_for_move(
 
     The other members of a quorum count first, and then the service's other replicas."""
     places = destinations(snapshot, service)
-    crowds = Crowds(snapshot, places if forms_quorum(snapshot, service) else {}, leaving)
+    crowds = MemberCounts(snapshot, places if forms_quorum(snapshot, service) else {}, leaving)
     replicas = (node_id for id_, node_id in places.items() if node_id and id_[0] == service.id and id_ not in leaving)
     spread = Spread(snapshot, service.spec.task.placement.spread, replicas)
     return lambda node: [*crowds.at(node), *spread.crowding(node)]

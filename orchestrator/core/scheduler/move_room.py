@@ -17,14 +17,14 @@ from orchestrator.core.queries.node_filters import Refusals
 from orchestrator.core.scheduler.node_cache import STEP
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.faults import Faults
-from orchestrator.core.store.states import holds_place, is_live
+from orchestrator.core.store.states import holds_node_resources, is_live
 from orchestrator.core.volumes.room import Arrival, arrivals
 from orchestrator.core.volumes.slot_data import tasks_of_slot
 from orchestrator.core.volumes.users import Users
 
 
 @dataclass
-class MoveRoom:
+class MoveReservations:
     """The resources reserved on target nodes for tasks whose volumes are moving, during one step of the scheduler."""
 
     snapshot: Snapshot
@@ -45,7 +45,7 @@ class MoveRoom:
                 yield Claim(Task(id=task.id, node_id=each.node_id), each.need.demand.resources, ports, is_whole=True)
 
     def _still_runs(self, successor: Task) -> bool:
-        return any(is_live(task) and holds_place(task) for task in tasks_of_slot(self.snapshot, successor))
+        return any(is_live(task) and holds_node_resources(task) for task in tasks_of_slot(self.snapshot, successor))
 
     @cached_property
     def _arrivals(self) -> list[Arrival]:

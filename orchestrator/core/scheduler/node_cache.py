@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import GenericResource
 
 from orchestrator.core.queries.claims import Claim
 from orchestrator.core.queries.node_filters import Demand, Refusals
-from orchestrator.core.queries.tallies import NodeTally, tally
+from orchestrator.core.queries.tallies import NodeTally, tally_node
 from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
 from orchestrator.core.store.changes import key_of_change
@@ -26,7 +26,7 @@ SMALL = 1 / 8  # of all nodes; a service with tasks on more has a tree of its ow
 STEP = "the scheduler"
 
 
-class Hold(NamedTuple):
+class HeldClaim(NamedTuple):
     """A reservation that is currently counted against a node's free resources, with the generic resources it has
     got."""
 
@@ -79,7 +79,7 @@ class NodeCache:
             node, old = snapshot.nodes.get(node_id), self.tallies.get(node_id)
             new = None
             with faults.guard(STEP, kinds.NODE, node_id):
-                new = None if node is None else tally(snapshot, node)
+                new = None if node is None else tally_node(snapshot, node)
             if new == old:
                 continue
             if old is not None:
@@ -93,7 +93,7 @@ class NodeCache:
         self._touched = set()
 
     @contextmanager
-    def undone_on_error(self) -> Iterator[None]:
+    def recount_on_error(self) -> Iterator[None]:
         """Makes the next step count all nodes again if the block raises an exception.
 
         Until then the nodes may count tasks that they did not get."""
@@ -114,16 +114,16 @@ class NodeCache:
         for _, outdated in self._trees.values():
             outdated.add(node_id)
 
-    def hold(self, claim: Claim) -> Hold | None:
+    def hold(self, claim: Claim) -> HeldClaim | None:
         """Subtracts a reservation from its node's free resources. None if the node is gone, or no longer has them
         free."""
         found = self.tallies.get(claim.task.node_id)
         if found is None or (devices := found.hold(claim)) is None:
             return None
         self.changed(found.node.id)
-        return Hold(claim, devices)
+        return HeldClaim(claim, devices)
 
-    def release(self, hold: Hold) -> None:
+    def release(self, hold: HeldClaim) -> None:
         node_id = hold.claim.task.node_id
         self.tallies[node_id].release(hold.claim, hold.devices)
         self.changed(node_id)

@@ -21,9 +21,9 @@ from orchestrator.core.queries.node_filters import Refusals, explain
 from orchestrator.core.queries.quorums import member_id
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.scheduler.assignment import Assigner
-from orchestrator.core.scheduler.members import Crowds
+from orchestrator.core.scheduler.members import MemberCounts
 from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes, failing_node
-from orchestrator.core.scheduler.yielding import displaced_by
+from orchestrator.core.scheduler.yielding import tasks_to_preempt
 from orchestrator.core.store import Change
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.volumes.companions import Companions
@@ -44,7 +44,7 @@ class Placement:
     def place_anywhere(self, tasks: Iterable[Task]) -> Iterable[Change]:
         """Assigns each task to the best node that can run it, or lets it wait."""
         for ports, alike in groupby(tasks, key=lambda task: tuple(port_keys(task.host_ports))):
-            yield from self._place_alike(list(alike), ports)
+            yield from self._place_with_same_ports(list(alike), ports)
 
     def place_beside(self, task: Task, partner: Service) -> Iterable[Change]:
         """Assigns a sidecar that is not part of a pod to the node where most tasks of the service `partner` lack
@@ -60,7 +60,7 @@ class Placement:
         why = explain(refusals, self.demand) if refusals.counts else "no node has one"
         return self.assigner.wait(task, Waiting(f"must run beside a task of {partner.spec.name}; {why}"))
 
-    def _place_alike(self, tasks: Sequence[Task], ports: tuple[PortKey, ...]) -> Iterable[Change]:
+    def _place_with_same_ports(self, tasks: Sequence[Task], ports: tuple[PortKey, ...]) -> Iterable[Change]:
         """Places tasks that any node may get, and that need the same host ports."""
         demand, unread, why_not = self.demand, Refusals(), self.cache.explanations
         retries = any(task.consecutive_failures for task in tasks)
@@ -86,7 +86,7 @@ class Placement:
                 yield assigned
             else:
                 if task is tasks[-1]:  # once for the group; later steps make room for the others
-                    self.assigner.displaced.update(displaced_by(self.snapshot, task, demand, self.tallies.values()))
+                    self.assigner.displaced.update(tasks_to_preempt(self.snapshot, task, demand, self.tallies.values()))
                 key = self.revision.id, tuple(task.sidecars), ports, demand.version, demand.key
                 if key not in why_not:
                     why_not[key] = self._explain(task)
@@ -95,7 +95,7 @@ class Placement:
     def _place_apart(self, task: Task, request: PlacementRequest) -> Change | None:
         """Assigns a quorum's member to the best of the nodes with the fewest other members. None if no node can run
         it."""
-        crowds, unread = Crowds(self.snapshot, self.assigner.places, [member_id(task)]), Refusals()
+        crowds, unread = MemberCounts(self.snapshot, self.assigner.places, [member_id(task)]), Refusals()
         tree, last_resort = SpreadTree(request), failing_node(self.snapshot, task)
         suitable = [each for each in self.tallies.values() if not self.demand.static_refusal(each.node, unread)]
         ranks = {each.node.id: (each.node.id == last_resort, crowds.at(each.node)) for each in suitable}

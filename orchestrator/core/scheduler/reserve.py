@@ -11,21 +11,21 @@ from dataclasses import replace
 from swarm.v1.types_pb2 import Resources, Task
 
 from orchestrator.core.queries.claims import last_placed
-from orchestrator.core.queries.pods import pod_of_task
+from orchestrator.core.queries.pods import pod_revision_of
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.store import Snapshot
 
 
-def node_with_reserve(snapshot: Snapshot, task: Task, wanted: Resources) -> str:
+def node_with_usable_reserve(snapshot: Snapshot, task: Task, wanted: Resources) -> str:
     """The id of the node on which an unplaced task may use the memory that the host reserves for itself. Empty if
     none."""
     placed = last_placed(snapshot, task)
-    if placed is None or (last := pod_of_task(snapshot, placed)) is None:
+    if placed is None or (last := pod_revision_of(snapshot, placed)) is None:
         return ""
     is_rollback = snapshot.revisions[task.revision_id].number < last.number
     return placed.node_id if is_rollback or wanted.memory_bytes <= last.spec.task.reservations.memory_bytes else ""
 
 
-def with_reserve(found: NodeTally) -> NodeTally:
+def with_reserve_as_free(found: NodeTally) -> NodeTally:
     """A read-only copy of the node's tally that adds the host's reserved memory to the free memory."""
     return replace(found, memory_bytes=found.memory_bytes + found.node.description.memory_reserve_bytes)

@@ -12,7 +12,7 @@ from functools import cached_property
 from swarm.basics.names import STACK_LABEL
 from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec
 
-from orchestrator.core.queries.claims import Claim, given_up_by
+from orchestrator.core.queries.claims import Claim, claims_for_rollback
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.scheduler.node_cache import STEP
 from orchestrator.core.store import Snapshot, kinds
@@ -21,7 +21,7 @@ from orchestrator.stacks.states import has_ever_served, has_outcome
 
 
 @dataclass
-class RollbackRoom:
+class RollbackReservations:
     """The resources that unfinished updates have freed and their rollbacks would need, during one step of the
     scheduler."""
 
@@ -30,29 +30,29 @@ class RollbackRoom:
 
     def claims_against(self, revision: ServiceRevision) -> Iterator[Claim]:
         """Yields the reservations for rollbacks that the tasks of this revision must leave free."""
-        if self._given_up and self._change_of(revision.spec) not in self._given_up:
-            yield from (claim for _, claims in sorted(self._given_up.items()) for claim in claims)
+        if self._freed_resources and self._rollback_unit_of(revision.spec) not in self._freed_resources:
+            yield from (claim for _, claims in sorted(self._freed_resources.items()) for claim in claims)
 
     @cached_property
-    def _given_up(self) -> dict[tuple[str, str], list[Claim]]:
+    def _freed_resources(self) -> dict[tuple[str, str], list[Claim]]:
         found: dict[tuple[str, str], list[Claim]] = {}
-        for service in self._unfinished():
+        for service in self._undoable_services():
             with self.faults.guard(STEP, kinds.SERVICE, service.id):
-                if claims := list(given_up_by(self.snapshot, service)):
-                    found.setdefault(self._change_of(service.spec), []).extend(claims)
+                if claims := list(claims_for_rollback(self.snapshot, service)):
+                    found.setdefault(self._rollback_unit_of(service.spec), []).extend(claims)
         return found
 
-    def _unfinished(self) -> Iterator[Service]:
+    def _undoable_services(self) -> Iterator[Service]:
         """The services whose updates may still be undone."""
         yield from self.snapshot.services.updating()
-        for stack, served in self._releasing.items():
+        for stack, served in self._stacks_in_release.items():
             for service in self.snapshot.services.in_stack(stack):
                 has_ended = service.update_status.state and service.update_status.state not in IN_PROGRESS
                 if has_ended and any(edit.release > served for edit in service.edits):
                     yield service
 
     @cached_property
-    def _releasing(self) -> dict[str, int]:
+    def _stacks_in_release(self) -> dict[str, int]:
         """The stacks with an unfinished release, each with the number of its last release that was deployed
         successfully."""
         releases = self.snapshot.releases
@@ -62,7 +62,7 @@ class RollbackRoom:
             for name in stacks
         }
 
-    def _change_of(self, spec: ServiceSpec) -> tuple[str, str]:
+    def _rollback_unit_of(self, spec: ServiceSpec) -> tuple[str, str]:
         """Names what is undone together: a stack during its release, or else one service."""
         stack = spec.labels.get(STACK_LABEL, "")
-        return ("stack", stack) if stack in self._releasing else ("service", spec.name)
+        return ("stack", stack) if stack in self._stacks_in_release else ("service", spec.name)

@@ -23,15 +23,15 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.pods import planned_pod
+from orchestrator.core.queries.pods import planned_pod_revision
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.quorums import MemberId
 from orchestrator.core.scheduler.assignment import Assigner
 from orchestrator.core.scheduler.avoidance import break_deadlock
-from orchestrator.core.scheduler.group import Group
-from orchestrator.core.scheduler.move_room import MoveRoom
+from orchestrator.core.scheduler.group import RevisionGroup
+from orchestrator.core.scheduler.move_room import MoveReservations
 from orchestrator.core.scheduler.node_cache import STEP, NodeCache
-from orchestrator.core.scheduler.rollback_room import RollbackRoom
+from orchestrator.core.scheduler.rollback_room import RollbackReservations
 from orchestrator.core.scheduler.successors import Groups, Successors
 from orchestrator.core.store import Change, Decision, SetDesiredState, SetTaskStatus, Snapshot, Update, kinds
 from orchestrator.core.store.changes import key_of_change
@@ -54,7 +54,7 @@ def step(
     waiting += allocated
     if not waiting:
         return Decision()
-    groups = _groups(snapshot, waiting, faults)
+    groups = _group_by_revision(snapshot, waiting, faults)
     cache = cache or NodeCache()
     cache.count(snapshot, faults)
     changes: list[Change] = []
@@ -66,17 +66,17 @@ def step(
     members: dict[MemberId, str] = {}
     tried: set[str] = set()  # no task may stop for one that was set aside
     wakes: list[float] = []
-    successors, rollback_room = Successors(snapshot, cache), RollbackRoom(snapshot, faults)
-    writers, move_room = OldWriters(snapshot), MoveRoom(snapshot, faults)
+    successors, rollback_room = Successors(snapshot, cache), RollbackReservations(snapshot, faults)
+    writers, move_room = OldWriters(snapshot), MoveReservations(snapshot, faults)
     early = successors.hold_claims(groups, faults)
     for turn, (revision, alike) in enumerate((*early, *groups)):
         if not (tasks := [task for task in alike if task.id not in tried]):
             continue
-        with faults.guard(STEP, kinds.SERVICE, revision.service_id), cache.undone_on_error():
+        with faults.guard(STEP, kinds.SERVICE, revision.service_id), cache.recount_on_error():
             successors.release_claims(tasks)
             shared = (sharing or companions(snapshot, [revision]))[revision.id]
             assigner = Assigner(snapshot, revision, cache, now, members)
-            group = Group(assigner, shared, dict(new_primaries), writers)
+            group = RevisionGroup(assigner, shared, dict(new_primaries), writers)
             needs_room = revision.spec.task.reservations.ByteSize() or any(task.host_ports for task in tasks)
             closed = chain(rollback_room.claims_against(revision), move_room.claims_against(tasks))
             with cache.holding(closed if needs_room and turn >= len(early) else ()):
@@ -97,24 +97,24 @@ def step(
     return Decision(tuple(changes), min(filter(isfinite, wakes), default=None))
 
 
-def _groups(snapshot: Snapshot, waiting: Iterable[Task], faults: Faults) -> Groups:
+def _group_by_revision(snapshot: Snapshot, waiting: Iterable[Task], faults: Faults) -> Groups:
     """Groups the waiting tasks by revision and sidecars, in the order in which the groups are placed."""
     by_pod: dict[tuple[str, ...], list[Task]] = {}
-    for task in sorted(waiting, key=_order):
+    for task in sorted(waiting, key=_oldest_first):
         by_pod.setdefault((task.revision_id, *task.sidecars), []).append(task)
     groups = []
     for tasks in by_pod.values():
         with faults.guard(STEP, kinds.SERVICE, tasks[0].service_id):
-            if (whole := planned_pod(snapshot, tasks[0])) is not None:
-                groups.append((_turn(snapshot, whole, tasks[0]), whole, tasks))
+            if (whole := planned_pod_revision(snapshot, tasks[0])) is not None:
+                groups.append((_group_sort_key(snapshot, whole, tasks[0]), whole, tasks))
     return [(whole, tasks) for _, whole, tasks in sorted(groups, key=itemgetter(0))]
 
 
-def _turn(snapshot: Snapshot, revision: ServiceRevision, task: Task) -> tuple[bool, int]:
+def _group_sort_key(snapshot: Snapshot, revision: ServiceRevision, task: Task) -> tuple[bool, int]:
     comes_last = has_low_priority(snapshot, task.service_name)
     return comes_last, -1 if task.partner_id else int(bool(partner_of(revision.spec.task)))
 
 
-def _order(task: Task) -> tuple[int, str, int, str]:
+def _oldest_first(task: Task) -> tuple[int, str, int, str]:
     """Sorts the oldest tasks first. Tasks that are not committed yet have no index and come last."""
     return task.meta.created_index or 1 << 63, task.service_id, task.slot, task.id

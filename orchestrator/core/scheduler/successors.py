@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 
 from swarm.v1.types_pb2 import ServiceRevision, Task
 
-from orchestrator.core.queries.claims import Claim, claim_for, seniority
-from orchestrator.core.queries.node_filters import Refusals, whole_demand
-from orchestrator.core.scheduler.node_cache import STEP, Hold, NodeCache
+from orchestrator.core.queries.claims import Claim, claim_for_successor, claim_order
+from orchestrator.core.queries.node_filters import Refusals, full_demand
+from orchestrator.core.scheduler.node_cache import STEP, HeldClaim, NodeCache
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import Faults
 
@@ -24,7 +24,7 @@ class Successors:
 
     snapshot: Snapshot
     cache: NodeCache
-    held: dict[str, Hold] = field(default_factory=dict)  # by the id of the successor
+    held: dict[str, HeldClaim] = field(default_factory=dict)  # by the id of the successor
 
     def hold_claims(self, groups: Groups, faults: Faults) -> Groups:
         """Reserves the resources of each slot's exited task, and returns the tasks that must be placed first.
@@ -34,7 +34,7 @@ class Successors:
         for revision, tasks in groups:
             with faults.guard(STEP, kinds.SERVICE, revision.service_id):
                 claims |= self._usable_claims(revision, tasks)
-        for task_id, claim in sorted(claims.items(), key=lambda item: seniority(item[1])):
+        for task_id, claim in sorted(claims.items(), key=lambda item: claim_order(item[1])):
             if hold := self.cache.hold(claim):
                 self.held[task_id] = hold
                 self.cache.touch(claim.task.node_id)  # the next step begins without it
@@ -44,10 +44,10 @@ class Successors:
 
     def _usable_claims(self, revision: ServiceRevision, tasks: Iterable[Task]) -> dict[str, Claim]:
         """The reservations of these tasks, by task id, except those on nodes that can no longer run them."""
-        claims = {task.id: claim for task in tasks if (claim := claim_for(self.snapshot, task))}
+        claims = {task.id: claim for task in tasks if (claim := claim_for_successor(self.snapshot, task))}
         if not claims:
             return {}
-        demand = whole_demand(self.snapshot, revision.service_id, revision.spec.task)
+        demand = full_demand(self.snapshot, revision.service_id, revision.spec.task)
         return {
             task_id: claim
             for task_id, claim in claims.items()

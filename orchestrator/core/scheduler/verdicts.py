@@ -5,8 +5,8 @@ from dataclasses import dataclass
 
 from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Node, Service, ServiceRevision, Task
 
-from orchestrator.core.queries.node_filters import Refusals, explain_one, whole_demand
-from orchestrator.core.queries.tallies import NodeTally, tally
+from orchestrator.core.queries.node_filters import Refusals, explain_one, full_demand
+from orchestrator.core.queries.tallies import NodeTally, tally_node
 from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.companions import companions
@@ -29,16 +29,16 @@ def verdicts(snapshot: Snapshot, service: Service, revision: ServiceRevision, no
     """Says for each node whether it can take another task of the service, and if not, why. Sorted by node id.
 
     `now` is the wall-clock time."""
-    demand = whole_demand(snapshot, service.id, revision.spec.task)
+    demand = full_demand(snapshot, service.id, revision.spec.task)
     ports = [port for port in service.spec.ports if port.mode == PUBLISH_MODE_HOST and port.published_port]
     another = Task(service_id=service.id, service_name=service.spec.name, revision_id=revision.id, host_ports=ports)
     refused: dict[str, str] = {}
-    tallies = [tally(snapshot, node) for node in sorted(snapshot.nodes, key=lambda node: node.id)]
+    tallies = [tally_node(snapshot, node) for node in sorted(snapshot.nodes, key=lambda node: node.id)]
     for found in tallies:
         refusals = Refusals()
         reason = demand.static_refusal(found.node, refusals) or demand.dynamic_refusal(found, another, refusals)
         refused[found.node.id] = explain_one(reason, refusals, demand) if reason is not None else ""
-    chosen = _best([found for found in tallies if not refused[found.node.id]], snapshot, revision, now)
+    chosen = _best_node([found for found in tallies if not refused[found.node.id]], snapshot, revision, now)
     return [
         PlacementVerdict(
             found.node,
@@ -51,7 +51,9 @@ def verdicts(snapshot: Snapshot, service: Service, revision: ServiceRevision, no
     ]
 
 
-def _best(suitable: Sequence[NodeTally], snapshot: Snapshot, revision: ServiceRevision, now: float) -> NodeTally | None:
+def _best_node(
+    suitable: Sequence[NodeTally], snapshot: Snapshot, revision: ServiceRevision, now: float
+) -> NodeTally | None:
     tree = SpreadTree(
         PlacementRequest(
             revision, avoided_nodes(snapshot, revision, now), companions(snapshot, [revision])[revision.id]

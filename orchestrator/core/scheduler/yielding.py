@@ -17,7 +17,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 
 
-def displaced_by(snapshot: Snapshot, task: Task, demand: Demand, nodes: Iterable[NodeTally]) -> list[str]:
+def tasks_to_preempt(snapshot: Snapshot, task: Task, demand: Demand, nodes: Iterable[NodeTally]) -> list[str]:
     """The ids of the tasks with low priority that must stop, so that `task` fits on one of the nodes."""
     if not demand.resources.generic or has_low_priority(snapshot, task.service_name):
         return []
@@ -25,7 +25,9 @@ def displaced_by(snapshot: Snapshot, task: Task, demand: Demand, nodes: Iterable
         if demand.static_refusal(found.node, Refusals()):
             continue
         wanted, held, leaving = {found.offer(each.kind).kind for each in demand.resources.generic}, list(found.held), []
-        for other in sorted(snapshot.tasks.with_claims(found.node.id), key=lambda each: (is_live(each), each.id)):
+        for other in sorted(
+            snapshot.tasks.with_ports_or_generic_resources(found.node.id), key=lambda each: (is_live(each), each.id)
+        ):
             freed = [each for each in other.resources if each.count and each.kind in wanted]
             if freed and has_low_priority(snapshot, other.service_name):
                 leaving.append(other)

@@ -16,7 +16,7 @@ from swarm.v1.types_pb2 import Alert, AlertWatch, Service
 
 from orchestrator.core.queries.expressions import active_alerts, has_monitoring, scope_of
 from orchestrator.core.queries.pods import main_of
-from orchestrator.core.queries.stacks import services_beside
+from orchestrator.core.queries.stacks import services_in_same_stack
 from orchestrator.core.store import Snapshot
 
 FIGURES_TIMEOUT = 120.0  # seconds; Prometheus needs about 60 to find a new task and scrape it twice
@@ -42,7 +42,7 @@ def watch_of(service: Service) -> AlertWatch:
     return service.canary.alert_watch if service.HasField("canary") else service.update_status.alert_watch
 
 
-def is_on_trial(service: Service) -> bool:
+def lacks_alert_verdict(service: Service) -> bool:
     """Whether the service has an update or a canary that has neither failed nor got a verdict from the alerts.
 
     A rollback never gets a verdict."""
@@ -55,11 +55,15 @@ def awaited_conditions(snapshot: Snapshot, service: Service) -> list[Condition]:
     """The alerts that can still fail the service's update or canary. They may belong to any service of its stack."""
     config = service.spec.update
     can_fail = config.failure_action != types.FAILURE_ACTION_CONTINUE and config.max_failure_ratio < 1
-    if not (is_on_trial(service) and can_fail) or is_job(service.spec) or main_of(snapshot, service.id) is not None:
+    if (
+        not (lacks_alert_verdict(service) and can_fail)
+        or is_job(service.spec)
+        or main_of(snapshot, service.id) is not None
+    ):
         return []
     return [
         Condition(owner, alert)
-        for owner in services_beside(snapshot, service)
+        for owner in services_in_same_stack(snapshot, service)
         for alert in active_alerts(snapshot, owner)
         if alert.fails_release and scope_of(snapshot, owner) == scope_of(snapshot, service)
     ]

@@ -26,7 +26,7 @@ _UNFINISHED = (
 )
 
 
-def as_canary(
+def turn_update_into_canary(
     snapshot: Snapshot, service: types.Service, update: Sequence[Change], request: UpdateServiceRequest, now: float
 ) -> Admitted:
     """Rewrites the changes of an update, so that only canary tasks get the new revision.
@@ -119,7 +119,7 @@ def _check_change(service: types.Service, updated: types.Service) -> None:
             )
 
 
-def as_promoted(snapshot: Snapshot, service: types.Service) -> types.Service:
+def with_canary_spec(snapshot: Snapshot, service: types.Service) -> types.Service:
     """The service with the task spec of its canary. Raises FailedPrecondition if it has none."""
     revision, name = snapshot.revisions.get(service.canary.revision_id), service.spec.name
     if revision is None:

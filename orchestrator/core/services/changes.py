@@ -19,13 +19,13 @@ from orchestrator.core.queries.pods import main_of, sidecars_of
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.closed_paths import close_paths
 from orchestrator.core.services.gate import Admitted, Proposal, admit
-from orchestrator.core.services.isolation import remember_in_clones
+from orchestrator.core.services.isolation import save_routes_in_clones
 from orchestrator.core.services.references import with_object_ids
 from orchestrator.core.services.revisions import next_revision
 from orchestrator.core.services.rollbacks import remember_routes
-from orchestrator.core.services.routes import release_routes
+from orchestrator.core.services.routes import take_routes_from_stack
 from orchestrator.core.services.secret_variables import check_new_variables
-from orchestrator.core.services.verdicts import last_served, with_served
+from orchestrator.core.services.verdicts import last_served_revision_id, served_revisions_with
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.core.volumes.left_directories import inherited_directories
 
@@ -48,7 +48,7 @@ def create_service(
     service.keeps_hostnames, service.created_by_level = True, SUPPORTED
     service.slot_data.extend(inherited_directories(snapshot, service))
     revision = types_pb2.ServiceRevision(id=service.revision_id, service_id=service.id, number=1, spec=stored)
-    taken = release_routes(snapshot, stored) if take_routes else ()
+    taken = take_routes_from_stack(snapshot, stored) if take_routes else ()
     return admit(snapshot, Proposal(types_pb2.Service(), service, [Create(revision)], taken, in_release=in_release))
 
 
@@ -83,12 +83,12 @@ def update_service(
     if not is_rollback:
         check_new_variables(snapshot, stored, service.spec)
     postpone_declarations(stored, service.spec)
-    taken = release_routes(snapshot, stored) if take_routes else ()
+    taken = take_routes_from_stack(snapshot, stored) if take_routes else ()
     current = snapshot.revisions.get(service.revision_id)
     changed = copy_of(service)
     changed.spec.CopyFrom(stored)
     keep_count(service, changed)
-    _update_record(service, changed, is_rollback=is_rollback)
+    _update_earlier_role(service, changed, is_rollback=is_rollback)
     if current is not None and current.spec.task == stored.task:
         needs_new_tasks = stored.ports != service.spec.ports or is_singleton(stored) != is_singleton(service.spec)
         if needs_new_tasks and is_paused(service):
@@ -105,8 +105,8 @@ def update_service(
         revision.spec.CopyFrom(stored)
         written = Update(revision)
     changed.ClearField("canary")
-    changed.previous_revision_id = last_served(snapshot, service)
-    changed.served_revisions[:] = with_served(snapshot, service, changed.previous_revision_id)
+    changed.previous_revision_id = last_served_revision_id(snapshot, service)
+    changed.served_revisions[:] = served_revisions_with(snapshot, service, changed.previous_revision_id)
     changed.revision_id = revision.id
     changed.waiting = bool(stored.depends_on)
     changed.ClearField("update_status")  # a new update begins, even if the last one was paused
@@ -114,7 +114,7 @@ def update_service(
     return admit(snapshot, Proposal(service, changed, [*remembered, written], taken, in_release=in_release))
 
 
-def _update_record(old: types_pb2.Service, new: types_pb2.Service, *, is_rollback: bool) -> None:
+def _update_earlier_role(old: types_pb2.Service, new: types_pb2.Service, *, is_rollback: bool) -> None:
     """Updates `new.earlier_role`, the role (such as database) that a swarm upgrade recorded for an older service.
 
     It marks the new spec as examined, so that the migration skips it. If a label has overridden the recorded role, the
@@ -155,7 +155,7 @@ def remove_service(snapshot: Snapshot, service: types_pb2.Service) -> list[Chang
     changed.removing = True
     if not service.spec.routes:
         return [Update(changed)]
-    return [Update(changed), *close_paths(snapshot, service), *remember_in_clones(snapshot, service.spec)]
+    return [Update(changed), *close_paths(snapshot, service), *save_routes_in_clones(snapshot, service.spec)]
 
 
 def check_updatable(service: types_pb2.Service, version: int) -> None:

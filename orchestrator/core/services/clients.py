@@ -46,7 +46,7 @@ _MENTIONS: WeakKeyDictionary[Table[Config], _Mentions] = WeakKeyDictionary()
 _IN_CONFIGS: dict[str, tuple[Config, Addresses]] = {}  # by id
 
 
-def clients_at(snapshot: Snapshot, service: Service, ports: Collection[int]) -> Iterator[Service]:
+def clients_using_ports(snapshot: Snapshot, service: Service, ports: Collection[int]) -> Iterator[Service]:
     """The other services of its stack that depend on it, or that name it as in `web:8000` or `http://web/`.
 
     `tasks.web:8000` counts too. A client may appear several times. `ports` are those on which the service accepts
@@ -56,12 +56,14 @@ def clients_at(snapshot: Snapshot, service: Service, ports: Collection[int]) -> 
         return
     mapped = (one.port for each in spec.task.networks for one in each.port_mappings if one.target_port in ports)
     hosts = [f"{prefix}{name}" for name in service_names(spec) for prefix in ("", "tasks.")]
-    for other in _users(snapshot, stack, spec.name, hosts, {NO_PORT, *ports, *mapped}):
+    for other in _find_clients(snapshot, stack, spec.name, hosts, {NO_PORT, *ports, *mapped}):
         if other.id != service.id:
             yield other
 
 
-def _users(snapshot: Snapshot, stack: str, name: str, hosts: Sequence[str], ports: set[int]) -> Iterator[Service]:
+def _find_clients(
+    snapshot: Snapshot, stack: str, name: str, hosts: Sequence[str], ports: set[int]
+) -> Iterator[Service]:
     yield from (each for each in snapshot.services.depending_on(stack, name) if not is_hook(each.spec))
     for host in hosts:
         for port in sorted(ports):

@@ -30,11 +30,11 @@ def close_paths(snapshot: Snapshot, removed: Service) -> list[Change]:
     for service in others:
         may_hold = not is_preview or service.spec.labels.get(STACK_LABEL) == stack.spec.name
         added = [route for route in closed if may_hold and parents.holder(route) == service.spec.name]
-        changes += _rerouted(service, [*_needed(service.spec, parents), *added])
+        changes += _change_routes(service, [*_needed_routes(service.spec, parents), *added])
     return changes
 
 
-def closed_notes(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[str]:
+def describe_closed_paths(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[str]:
     """Says which paths the changes close, and how to open them."""
     written = (each.object for each in changes if isinstance(each, Create | Update))
     specs = [each.spec for each in written if isinstance(each, Service) and any(map(is_closed, each.spec.routes))]
@@ -42,19 +42,19 @@ def closed_notes(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[str]
         yield from newly_closed((each.spec for each in snapshot.services.routed()), specs)
 
 
-def yielded_paths(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
+def take_over_closed_paths(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
     """Removes the closed routes of other services whose paths `spec` now serves. Commit this together with `spec`."""
     named, changes = set(map(prefix_of, spec.routes)), list[Change]()
     for service in snapshot.services.with_domains(route.domain for route in spec.routes):
         if service.spec.name != spec.name:
             routes = service.spec.routes
-            changes += _rerouted(
+            changes += _change_routes(
                 service, [each for each in routes if not (is_closed(each) and prefix_of(each) in named)]
             )
     return changes
 
 
-def without_orphans(snapshot: Snapshot, changes: list[Change]) -> list[Change]:
+def drop_orphaned_closed_routes(snapshot: Snapshot, changes: list[Change]) -> list[Change]:
     """Adds the changes that drop each closed route whose path no other route would serve any more.
 
     The steps of a deployment must not do that, because that other route may just be moving between services."""
@@ -62,14 +62,16 @@ def without_orphans(snapshot: Snapshot, changes: list[Change]) -> list[Change]:
         return changes
     routed = snapshot.with_changes(changes).services.routed()
     parents = Parents([each.spec for each in routed])
-    return merge_changes([*changes, *(one for each in routed for one in _rerouted(each, _needed(each.spec, parents)))])
+    return merge_changes(
+        [*changes, *(one for each in routed for one in _change_routes(each, _needed_routes(each.spec, parents)))]
+    )
 
 
-def _needed(spec: ServiceSpec, parents: Parents) -> Iterable[Route]:
+def _needed_routes(spec: ServiceSpec, parents: Parents) -> Iterable[Route]:
     return (route for route in spec.routes if not is_closed(route) or parents.holder(route))
 
 
-def _rerouted(service: Service, routes: Iterable[Route]) -> Sequence[Change]:
+def _change_routes(service: Service, routes: Iterable[Route]) -> Sequence[Change]:
     if (routes := list(routes)) == list(service.spec.routes):
         return ()
     changed = copy_of(service)

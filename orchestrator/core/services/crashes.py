@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.queries.restarts import (
     STABLE_AFTER,
     exited_by_itself,
-    failures_up_to,
+    failures_in_a_row,
     restart_at,
     running_seconds,
 )
@@ -45,7 +45,7 @@ class Loop(NamedTuple):
 
 def crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) -> Loop | None:
     """The crash loop of the first slot that has one, or None. `now` is the wall-clock time."""
-    for slot in _troubled_slots(tasks):
+    for slot in _slots_with_exits(tasks):
         for task in filter(is_wanted, slot):
             if _fails_in_a_row(service, task, slot, now) or _crashes_again_and_again(task, slot, now):
                 if (failed := newest_failed(slot)) is not None:
@@ -54,9 +54,9 @@ def crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) 
     return None
 
 
-def loop_began(service: types.Service, tasks: Sequence[types.Task], now: float) -> float:
+def crash_loop_began_at(service: types.Service, tasks: Sequence[types.Task], now: float) -> float:
     """The wall-clock time of the earliest crash of any crash loop that the task history still has. 0 without a loop."""
-    looping = (slot for slot in _troubled_slots(tasks) if crash_loop(service, slot, now))
+    looping = (slot for slot in _slots_with_exits(tasks) if crash_loop(service, slot, now))
     return min(filter(None, map(_first_crash_at, looping)), default=0.0)
 
 
@@ -92,7 +92,7 @@ def late_crashes(service: types.Service, tasks: Sequence[types.Task], now: float
         if has_crashed(task) and task.revision_id == service.revision_id and _exited_at(task) > now - RESTART_WINDOW
     ]
     late = sorted((task for task in crashed if running_seconds(task) >= STABLE_AFTER), key=_exited_at)
-    if len(late) < CRASHES or any(map(_is_loop, _troubled_slots(crashed))):
+    if len(late) < CRASHES or any(map(_is_loop, _slots_with_exits(crashed))):
         return []
     may_become_loop = _exited_at(late[0]) > now - (CRASHES - 1) * SHORT_RUN
     return [] if may_become_loop else late
@@ -103,7 +103,7 @@ def newest_failed(tasks: Sequence[types.Task]) -> types.Task | None:
     return max(failed, key=lambda task: task.meta.created_index, default=None)
 
 
-def _troubled_slots(tasks: Sequence[types.Task]) -> list[Slot]:
+def _slots_with_exits(tasks: Sequence[types.Task]) -> list[Slot]:
     slots: dict[SlotKey, list[types.Task]] = {
         slot_key(task): [] for task in tasks if task.consecutive_failures or exited_by_itself(task)
     }
@@ -132,14 +132,14 @@ def _fails_in_a_row(service: types.Service, task: types.Task, slot: Slot, now: f
 
     That count needs no history, and includes tasks that never start."""
     last = next(filter(exited_by_itself, reversed(slot)), None)
-    if last is not None and last.status.state == types.TASK_STATE_COMPLETE and _may_exit(service, last, slot):
+    if last is not None and last.status.state == types.TASK_STATE_COMPLETE and _is_exit_intended(service, last, slot):
         return False
     if exited_by_itself(task):
-        return failures_up_to(task) >= CRASHES
-    return task.consecutive_failures >= CRASHES and _ran(task, now) < STABLE_AFTER
+        return failures_in_a_row(task) >= CRASHES
+    return task.consecutive_failures >= CRASHES and _seconds_running(task, now) < STABLE_AFTER
 
 
-def _may_exit(service: types.Service, task: types.Task, slot: Slot) -> bool:
+def _is_exit_intended(service: types.Service, task: types.Task, slot: Slot) -> bool:
     """Whether exit code 0 is intended. A service without clients may use the restart delay as its schedule."""
     spec, policy = service.spec, service.spec.task.restart
     is_periodic = seconds_of(policy.delay) > 0 and not spec.routes and not spec.ports
@@ -158,17 +158,17 @@ def _crashes_again_and_again(task: types.Task, slot: Slot, now: float) -> bool:
     # The first crash of a loop may have ended a run of months.
     usual = min(SHORT_RUN, max(map(running_seconds, crashed[1:][1 - CRASHES :])))
     later = history[history.index(crashed[-1]) + 1 :]
-    return all(_ran(each, now) < max(STABLE_AFTER, RECOVERY_FACTOR * usual) for each in later)
+    return all(_seconds_running(each, now) < max(STABLE_AFTER, RECOVERY_FACTOR * usual) for each in later)
 
 
 def _is_loop(crashed: Slot) -> bool:
     recent = [task for task in crashed if _exited_at(task) > _exited_at(crashed[-1]) - CRASH_WINDOW]
     if len(recent) == 2:
-        return _repeats(*recent)
+        return _is_repeated_crash(*recent)
     return len(recent) >= CRASHES and min(map(running_seconds, recent)) < SHORT_RUN
 
 
-def _repeats(first: types.Task, second: types.Task) -> bool:
+def _is_repeated_crash(first: types.Task, second: types.Task) -> bool:
     """Whether two crashes with the same exit code already show a loop. A slow loop needs minutes for a third crash."""
     ended = second.status.container
     may_be_killed = ended.exit_code in STOP_CODES and not ended.out_of_memory
@@ -176,7 +176,7 @@ def _repeats(first: types.Task, second: types.Task) -> bool:
     return is_alike and not may_be_killed and LONG_START <= running_seconds(second) < SHORT_RUN
 
 
-def _ran(task: types.Task, now: float) -> float:
+def _seconds_running(task: types.Task, now: float) -> float:
     if is_ended(task) or not task.status.HasField("running_since"):
         return running_seconds(task)
     return now - running_since(task)

@@ -36,19 +36,21 @@ def removed_databases(snapshot: Snapshot, stack: str) -> list[types.ServiceSpec]
     return [spec for release in reversed(snapshot.releases.of_stack(stack)) for spec in release.opened]
 
 
-def renamed_from(snapshot: Snapshot, spec: types.ServiceSpec) -> types.ServiceSpec | None:
+def spec_before_rename(snapshot: Snapshot, spec: types.ServiceSpec) -> types.ServiceSpec | None:
     """The spec of the last removed database of the stack that had the same data as `spec`. None if there is none."""
     removed = removed_databases(snapshot, spec.labels.get(STACK_LABEL, ""))
     return next((each for each in removed if common_data(each, spec)), None)
 
 
-def opened_revision(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
+def last_writing_revision(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
     """The revision that may have written to the service's data last. If slots differ, the current or newest one."""
-    slots = (_opened_by(snapshot, service, tasks) for _, tasks in snapshot.tasks.slots(service.id))
+    slots = (_last_writer_in_slot(snapshot, service, tasks) for _, tasks in snapshot.tasks.slots(service.id))
     return max(filter(None, slots), key=lambda each: (each.id == service.revision_id, each.number), default=None)
 
 
-def _opened_by(snapshot: Snapshot, service: types.Service, slot: Sequence[types.Task]) -> types.ServiceRevision | None:
+def _last_writer_in_slot(
+    snapshot: Snapshot, service: types.Service, slot: Sequence[types.Task]
+) -> types.ServiceRevision | None:
     """The revision that may have written last in this slot, or None.
 
     Among the revisions of one version, it prefers one that became ready. It skips a task that only added files and
@@ -59,7 +61,7 @@ def _opened_by(snapshot: Snapshot, service: types.Service, slot: Sequence[types.
         if revision is None or not may_have_written(task):
             continue
         is_harmless = task.status.has_only_added and not was_ready(task, revision.spec)
-        if is_harmless or (revision.id != service.revision_id and was_outlasted(task, slot)):
+        if is_harmless or (revision.id != service.revision_id and was_outlived_by_older_task(task, slot)):
             continue
         if last is not None and is_other_version(last.spec, revision.spec):
             break
@@ -83,7 +85,7 @@ def may_have_written(task: types.Task) -> bool:
     return has_run(task) or bool(status.health) or was_lost or cause_of(status) == types.TASK_CAUSE_STEP_FAILED
 
 
-def was_outlasted(task: types.Task, slot: Sequence[types.Task]) -> bool:
+def was_outlived_by_older_task(task: types.Task, slot: Sequence[types.Task]) -> bool:
     """Whether the task has ended while an older task of its slot kept running, as after a failed start-first update."""
     ended_at = seconds_of(task.status.recorded_at)
     older = (each for each in slot[: slot.index(task)] if each.status.HasField("running_since"))
@@ -131,7 +133,7 @@ def was_ready(task: types.Task, spec: types.ServiceSpec) -> bool:
 
 def has_opened_data(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the current revision may have been the last to write to the service's data."""
-    opened = opened_revision(snapshot, service)
+    opened = last_writing_revision(snapshot, service)
     return opened is not None and opened.id == service.revision_id
 
 
@@ -143,15 +145,17 @@ def is_other_version(one: types.ServiceSpec, other: types.ServiceSpec) -> bool:
     is_pinned = first.image_digest and second.image_digest
     is_same_image = first.image_digest == second.image_digest if is_pinned else first.image == second.image
     is_same = is_same_image and (first.command, first.args) == (second.command, second.args)
-    return not is_same and (bool(common_data(one, other)) or (one.name == other.name and _keeps_files(one, other)))
+    return not is_same and (
+        bool(common_data(one, other)) or (one.name == other.name and _shares_unnamed_data(one, other))
+    )
 
 
-def _keeps_files(one: types.ServiceSpec, other: types.ServiceSpec) -> bool:
+def _shares_unnamed_data(one: types.ServiceSpec, other: types.ServiceSpec) -> bool:
     """Whether two specs of a service have the same directory of the host, or can have data only in anonymous volumes."""
     return bool(writable_paths(one) & writable_paths(other)) or not (written_data(one) or written_data(other))
 
 
-def endangers_data(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
+def rollback_endangers_data(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
     """Whether a rollback to `earlier` would start it on data that the current version may have converted."""
     return (
         is_other_version(service.spec, earlier)

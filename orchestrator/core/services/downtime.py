@@ -10,15 +10,15 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.queries.pods import main_of, sidecars_of
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.task_networks import is_ingress
-from orchestrator.core.services.revisions import meets, only_constrains, replaces
+from orchestrator.core.services.revisions import differs_only_in_constraints, may_stay_on_node, requires_new_tasks
 from orchestrator.core.services.update_defaults import (
     effective_update,
-    has_loose_sidecar,
+    has_sidecar_outside_pod,
     must_stop_first,
     open_ports,
     parallelism,
     serving_task,
-    why_not_twice,
+    why_tasks_cannot_overlap,
     would_start_first,
 )
 from orchestrator.core.store import Snapshot
@@ -46,7 +46,7 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
         return []
     path = written_path(snapshot, service)
     otherwise = f"it has data in an anonymous volume at {path}" if path else "its old task stops first"
-    reason = why_not_twice(snapshot, service) or otherwise
+    reason = why_tasks_cannot_overlap(snapshot, service) or otherwise
     warning = f"service {spec.name} will be down for a moment: {reason}."
     mounts = (*spec.task.container.mounts, *stored.spec.task.container.mounts)
     has_single_sidecar = any(map(must_stop_first, sidecars_of(snapshot, service.id)))
@@ -56,7 +56,7 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
         or is_singleton(spec)
         or ports & DATABASE_PORTS
         or has_single_sidecar
-        or has_loose_sidecar(snapshot, service)
+        or has_sidecar_outside_pod(snapshot, service)
     ):
         return [warning]  # start-first would do harm, or would not help
     if not all(map(is_ingress, spec.ports)):
@@ -68,9 +68,12 @@ def downtime_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> list[str]:
 def _replaces_serving_task(snapshot: Snapshot, service: types.Service, spec: types.ServiceSpec) -> bool:
     task, new = serving_task(snapshot, service) or types.Task(), types.ServiceRevision(spec=spec)
     running = snapshot.revisions.get(task.revision_id)
-    if running is None or not replaces(new, running):
+    if running is None or not requires_new_tasks(new, running):
         return False
-    return not (only_constrains(new, running) and meets(snapshot.nodes.get(task.node_id), task, spec.task))
+    return not (
+        differs_only_in_constraints(new, running)
+        and may_stay_on_node(snapshot.nodes.get(task.node_id), task, spec.task)
+    )
 
 
 def _stops_all_tasks(snapshot: Snapshot, service: types.Service) -> bool:

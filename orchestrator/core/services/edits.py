@@ -42,7 +42,7 @@ class OwnChange:
         A later restart is ignored, because it also does what an earlier restart asked for."""
         for edit in self.later:
             if lost := self.settings.intersection(edit.settings) - {RESTART}:
-                return described(edit, lost, self.service)
+                return describe_edit(edit, lost, self.service)
         return ""
 
     def is_undone(self, snapshot: Snapshot) -> bool:
@@ -54,19 +54,19 @@ class OwnChange:
         return bool(differing & self.settings - settings_of(self.later))
 
 
-def change_at(service: Service, version: int, revision_id: str = "") -> OwnChange:
+def change_of_command(service: Service, version: int, revision_id: str = "") -> OwnChange:
     """The change of the command that left the service at `version`, and at `revision_id` if that is known.
 
     If the command changed no setting, this returns the change before it, unless a rollback had replaced that
     revision."""
-    own = _last_before(service, version)
+    own = _last_edit_before(service, version)
     if own is None or revision_id not in ("", own.revision_id):
         own = Edit()
     later = [edit for edit in service.edits if edit.index >= version]
     return OwnChange(service, own.revision_id, frozenset(own.settings), later)
 
 
-def change_by(snapshot: Snapshot, release: Release, service: Service) -> OwnChange:
+def change_of_release(snapshot: Snapshot, release: Release, service: Service) -> OwnChange:
     """The change that a release made to the service. It includes the changes since the last release that succeeded."""
     earlier = (each for each in snapshot.releases.named(release.stack) if each.number < release.number)
     served = max((each.number for each in earlier if has_ever_served(each)), default=0)
@@ -82,7 +82,7 @@ def commands_since(service: Service, index: int) -> list[Edit]:
     return [edit for edit in service.edits if edit.index >= index and not edit.release]
 
 
-def after_first_change(service: Service, served: ServiceSpec) -> set[str]:
+def settings_changed_after_first_edit(service: Service, served: ServiceSpec) -> set[str]:
     """Of the settings in which the tasks differ from `served`, returns those that follow-up edits have changed.
 
     It looks at the last edit of each differing setting. It leaves out the earliest of these edits, and everything up to
@@ -102,7 +102,7 @@ def settings_of(edits: Iterable[Edit]) -> set[str]:
     return {name for edit in edits for name in edit.settings}
 
 
-def settings_of_others(snapshot: Snapshot, service: Service, user: str) -> set[str]:
+def settings_last_changed_by_others(snapshot: Snapshot, service: Service, user: str) -> set[str]:
     """The names of the settings whose last edit was not by `user`. A rollback by `user` keeps them.
 
     It leaves out the edits of the last release if a command has superseded it, because the rollback of that release
@@ -113,7 +113,7 @@ def settings_of_others(snapshot: Snapshot, service: Service, user: str) -> set[s
     return {name for name, edit in edits.items() if edit.user != user and edit.release != abandoned}
 
 
-def described(edit: Edit, settings: Iterable[str], service: Service) -> str:
+def describe_edit(edit: Edit, settings: Iterable[str], service: Service) -> str:
     """Says who changed which settings, for example `bob changed variable MODE of service web`."""
     who = edit.user or "another command"
     if edit.release:
@@ -139,19 +139,19 @@ def with_edits(snapshot: Snapshot, changes: Iterable[Change], user: str = "", re
         edit.revision_id = new.revision_id
         edit.served_revision_id = new.revision_id if new.revision_id == old.revision_id else new.previous_revision_id
         if len(new.edits) > KEPT_EDITS:
-            del new.edits[_least_needed(new.edits)]
+            del new.edits[_index_of_edit_to_drop(new.edits)]
         return Update(new)
 
     return list(map(noted, changes))
 
 
-def _least_needed(edits: Sequence[Edit]) -> int:
+def _index_of_edit_to_drop(edits: Sequence[Edit]) -> int:
     """The index of the oldest edit whose settings were all changed again, or else of the oldest edit."""
     covered = (place for place, edit in enumerate(edits) if settings_of(edits[place + 1 :]).issuperset(edit.settings))
     return next(covered, 0)
 
 
-def _last_before(service: Service, version: int) -> Edit | None:
+def _last_edit_before(service: Service, version: int) -> Edit | None:
     return next((edit for edit in reversed(service.edits) if edit.index < version), None)
 
 
@@ -161,7 +161,7 @@ def _last_before(service: Service, version: int) -> Edit | None:
 def note_failure(service: Service, version: int, user: str, now: float) -> list[Change]:
     """Records that the user's command has failed, which left the service at `version`."""
     changed = copy_of(service)
-    edit = _last_before(changed, version)
+    edit = _last_edit_before(changed, version)
     if edit is None or edit.user != user or edit.release:
         return []
     forget_failures(changed, user)
@@ -169,21 +169,21 @@ def note_failure(service: Service, version: int, user: str, now: float) -> list[
     return [Update(changed)]
 
 
-def own_failure(service: Service, user: str, now: float) -> Edit | None:
+def recent_failed_edit(service: Service, user: str, now: float) -> Edit | None:
     """The edit of the user's last command, if that has failed within the last `FAILURE_MEMORY` seconds."""
     failed = (edit for edit in service.edits if edit.user == user and edit.HasField("failed_at"))
     return next((edit for edit in failed if now < seconds_of(edit.failed_at) + FAILURE_MEMORY), None)
 
 
 def is_failure_undone(snapshot: Snapshot, service: Service, failed: Edit) -> bool:
-    return change_at(service, failed.index + 1).is_undone(snapshot)
+    return change_of_command(service, failed.index + 1).is_undone(snapshot)
 
 
 def forget_undone_failure(snapshot: Snapshot, service: Service, user: str, now: float) -> list[Change]:
     """Returns the changes that forget the user's failed command, if that is undone already.
 
     Call it after a rollback that was refused or had nothing to do. The user's next rollback is then an ordinary one."""
-    failed = own_failure(service, user, now)
+    failed = recent_failed_edit(service, user, now)
     if failed is None or not is_failure_undone(snapshot, service, failed):
         return []
     changed = copy_of(service)

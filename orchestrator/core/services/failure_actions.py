@@ -7,46 +7,46 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.queries.roles import role_of
 from orchestrator.core.queries.update_status import set_status
 from orchestrator.core.services.databases import (
-    endangers_data,
     has_only_added_since,
     is_other_version,
+    last_writing_revision,
     may_convert_data,
-    opened_revision,
+    rollback_endangers_data,
 )
-from orchestrator.core.services.edits import after_first_change
+from orchestrator.core.services.edits import settings_changed_after_first_edit
 from orchestrator.core.services.gate import Proposal, admit, check_transaction
 from orchestrator.core.services.rollbacks import restored_spec
-from orchestrator.core.services.undoing import Why, undo
+from orchestrator.core.services.undoing import UndoReason, undo
 from orchestrator.core.services.update_defaults import failure_action
 from orchestrator.core.store import Change, Snapshot, copy_of
 
 
-def after_failure(
+def apply_failure_action(
     snapshot: Snapshot, service: types.Service, reason: str, now: float, *, ids: IdSource, has_old_spec: bool
 ) -> types.Service:
     """Returns a copy of the service that rolls back or is paused, as its failure action and its data allow.
 
     `has_old_spec`: the update changed the task spec, and not only the ports."""
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
-        return paused(snapshot, service, reason, now)
+        return with_update_paused(snapshot, service, reason, now)
     previous = rollback_target(snapshot, service)
     if failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK:
         try:
             if not has_old_spec:  # the previous revision belongs to an earlier update
                 raise FailedPrecondition("only ports changed")
-            return _rolled_back(snapshot, service, previous, reason, now, ids=ids)
+            return _start_rollback(snapshot, service, previous, reason, now, ids=ids)
         except SwarmError as error:
             reason += f"; not rolled back, because {error}"
-            if previous is not None and endangers_data(snapshot, service, previous.spec):
+            if previous is not None and rollback_endangers_data(snapshot, service, previous.spec):
                 service = copy_of(service)
                 service.previous_revision_id = ""  # so `deploy || service rollback` does not do it either
     if previous and snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
         service = copy_of(service)
         service.previous_revision_id = ""  # so no client advises a rollback
-    return paused(snapshot, service, reason, now)
+    return with_update_paused(snapshot, service, reason, now)
 
 
-def keeping_later_edits(
+def undo_only_first_edit(
     snapshot: Snapshot, failed: types.Service, back: types.Service, now: float, ids: IdSource
 ) -> list[Change]:
     """The changes that undo only the first edit, if a failed update contained the edits of several commands.
@@ -55,9 +55,12 @@ def keeping_later_edits(
     fail in turn. Empty if the full rollback applies."""
     if back.update_status.state != types.UPDATE_STATE_ROLLBACK_STARTED:
         return []
-    if not (kept := after_first_change(failed, back.spec)):
+    if not (kept := settings_changed_after_first_edit(failed, back.spec)):
         return []
-    why, target = Why(types.UPDATE_CAUSE_FAILURE, back.update_status.reason), snapshot.revisions[back.revision_id]
+    why, target = (
+        UndoReason(types.UPDATE_CAUSE_FAILURE, back.update_status.reason),
+        snapshot.revisions[back.revision_id],
+    )
     undone = undo(snapshot, failed, back.spec, why, now, ids=ids, kept=kept, target=target)
     try:
         changes = admit(snapshot, Proposal(failed, *undone, is_rollback=True)).changes
@@ -67,7 +70,7 @@ def keeping_later_edits(
     return changes
 
 
-def paused(snapshot: Snapshot, service: types.Service, reason: str, now: float) -> types.Service:
+def with_update_paused(snapshot: Snapshot, service: types.Service, reason: str, now: float) -> types.Service:
     """A copy of the service whose update or rollback is paused."""
     changed = copy_of(service)
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
@@ -86,7 +89,7 @@ def rollback_target(snapshot: Snapshot, service: types.Service) -> types.Service
     A version between the previous and the current one may have converted a database's files. That version is then the
     target."""
     previous = snapshot.revisions.get(service.previous_revision_id)
-    opened = opened_revision(snapshot, service) if may_convert_data(snapshot, service) else None
+    opened = last_writing_revision(snapshot, service) if may_convert_data(snapshot, service) else None
     if previous is None or opened is None or opened.id == service.revision_id:
         return previous
     is_between = is_other_version(opened.spec, previous.spec)
@@ -99,7 +102,7 @@ def _insists_on_rollback(snapshot: Snapshot, service: types.Service) -> bool:
     return is_written and role_of(snapshot, service).is_undeclared
 
 
-def _rolled_back(
+def _start_rollback(
     snapshot: Snapshot,
     service: types.Service,
     previous: types.ServiceRevision | None,
@@ -113,7 +116,7 @@ def _rolled_back(
         raise FailedPrecondition("no earlier revision has served")
     if gone := snapshot.missing(previous.spec.task):
         raise FailedPrecondition(f"{gone} of the previous version was removed")
-    if endangers_data(snapshot, service, previous.spec) and not _insists_on_rollback(snapshot, service):
+    if rollback_endangers_data(snapshot, service, previous.spec) and not _insists_on_rollback(snapshot, service):
         raise FailedPrecondition("the new version may have converted its data")
     if one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
         raise FailedPrecondition(f"release {one_way.number} is one-way")
@@ -123,6 +126,8 @@ def _rolled_back(
         reason += "; it had answered no client, so its data returned to the snapshot"
     if problem:
         reason += f"; it keeps its routes, because {problem}"
-    back, _ = undo(snapshot, service, restored, Why(types.UPDATE_CAUSE_FAILURE, reason), now, ids=ids, target=previous)
+    back, _ = undo(
+        snapshot, service, restored, UndoReason(types.UPDATE_CAUSE_FAILURE, reason), now, ids=ids, target=previous
+    )
     check_transaction(snapshot, admit(snapshot, Proposal(service, back, is_rollback=True)).changes, None)
     return back

@@ -16,19 +16,19 @@ from swarm.v1.types_pb2 import Service
 from orchestrator.core.images.trust import check_trust
 from orchestrator.core.queries.replica_volumes import exclusive_volumes
 from orchestrator.core.services import checks
-from orchestrator.core.services.closed_paths import yielded_paths
-from orchestrator.core.services.databases import downgrade_warning, endangers_data
+from orchestrator.core.services.closed_paths import take_over_closed_paths
+from orchestrator.core.services.databases import downgrade_warning, rollback_endangers_data
 from orchestrator.core.services.declarations.labels import label_warnings
 from orchestrator.core.services.declarations.quorums import check_failover, health_warnings
 from orchestrator.core.services.declarations.singletons import check_no_canary, singleton_warnings
 from orchestrator.core.services.downtime import downtime_warnings
 from orchestrator.core.services.guard_warnings import guard_warnings
 from orchestrator.core.services.inherited_files import inherited_files_warnings
-from orchestrator.core.services.isolation import check_clones, remember_in_clones, yielded_domains
+from orchestrator.core.services.isolation import check_clones, save_routes_in_clones, take_domains_from_clones
 from orchestrator.core.services.placement_warnings import placement_warnings
 from orchestrator.core.services.quotas import check_quotas
 from orchestrator.core.services.routes import check_routes
-from orchestrator.core.services.sole_writers import lease_warnings, order_warnings, runs_once
+from orchestrator.core.services.sole_writers import lease_warnings, never_overlaps_tasks, order_warnings
 from orchestrator.core.services.splits import split_warnings
 from orchestrator.core.services.upgrades import snapshot_warnings
 from orchestrator.core.services.virtual_ips import check_virtual_ips
@@ -78,17 +78,17 @@ _CHECKS: Sequence[Callable[[Snapshot, Proposal], None]] = (
 def admit(snapshot: Snapshot, proposal: Proposal) -> Admitted:
     """Checks a proposal, and returns its changes and warnings. Raises the error of the first check that refuses the change."""
     old, new = proposal.old, proposal.new
-    if yielded := yielded_domains(snapshot, new.spec):
+    if yielded := take_domains_from_clones(snapshot, new.spec):
         snapshot = snapshot.with_changes(yielded)
     checked = snapshot.with_changes(proposal.taken) if proposal.taken else snapshot
-    reopened = yielded_paths(checked, new.spec)
+    reopened = take_over_closed_paths(checked, new.spec)
     for check in _CHECKS:
         check(checked, proposal)
     changes = [*merge_changes([*proposal.taken, *reopened]), *proposal.revisions]
     if new != old:
         changes.append(Update(new) if old.id else Create(new))
     if old.spec.routes and not new.spec.routes:
-        changes += remember_in_clones(snapshot, old.spec)
+        changes += save_routes_in_clones(snapshot, old.spec)
     volumes = () if proposal.is_rollback else declare_slot_volumes(snapshot, new)
     return Admitted([*yielded, *changes, *volumes], list(_warnings(snapshot, proposal, changes)))
 
@@ -113,7 +113,7 @@ def check_transaction(
 
 def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change]) -> Iterator[str]:
     old, new = proposal.old, proposal.new
-    if is_singleton(new.spec) or not runs_once(snapshot, new):
+    if is_singleton(new.spec) or not never_overlaps_tasks(snapshot, new):
         yield from writer_warnings(snapshot, new.spec, old.spec)
     yield from order_warnings(snapshot, old, new)
     yield from lease_warnings(snapshot, old, new)
@@ -126,7 +126,7 @@ def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change])
     yield from singleton_warnings(new.spec, old.spec)
     if volume_mounts(new.spec.task) and not proposal.in_release:
         yield from split_warnings(snapshot.with_changes(changes), [new])
-    if proposal.is_rollback and endangers_data(snapshot, old, new.spec):
+    if proposal.is_rollback and rollback_endangers_data(snapshot, old, new.spec):
         yield downgrade_warning(new.spec)
     if new.revision_id != old.revision_id:
         yield from placement_warnings(snapshot, old, new)

@@ -17,9 +17,9 @@ from swarm.v1.routes_pb2 import Route
 from swarm.v1.types_pb2 import Cluster, Service, ServiceRevision, ServiceSpec
 
 from orchestrator.core.allocator.networks import DEFAULT_POOLS
-from orchestrator.core.queries.clone_guards import as_served
+from orchestrator.core.queries.clone_guards import spec_with_served_routes
 from orchestrator.core.queries.clones import clone_owning
-from orchestrator.core.queries.routes import closed_logins
+from orchestrator.core.queries.routes import closed_login_message
 from orchestrator.core.queries.task_networks import networks_of
 from orchestrator.core.store import Create, Snapshot, Update
 from orchestrator.core.store.tables import node_name
@@ -36,39 +36,43 @@ def guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollb
     old, new = before.spec, after.spec
     if not rollback and (old.routes, old.task.networks) == (new.routes, new.task.networks):
         return []
-    known = set(_bypasses(snapshot, old))
+    known = set(_bypass_warnings(snapshot, old))
     return [
-        *(_kept(snapshot, after) if rollback else _left_out(snapshot, old, _served(snapshot, before, after))),
-        *(warning for warning in _bypasses(snapshot, new) if warning not in known),
+        *(
+            _kept_guard_warnings(snapshot, after)
+            if rollback
+            else _lost_guard_warnings(snapshot, old, _spec_as_served(snapshot, before, after))
+        ),
+        *(warning for warning in _bypass_warnings(snapshot, new) if warning not in known),
         *console_warnings(snapshot, [new]),
     ]
 
 
 def console_warnings(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Iterator[str]:
     for spec in specs:
-        if problem := closed_logins(snapshot, spec):
+        if problem := closed_login_message(snapshot, spec):
             yield f'service "{spec.name}" {problem}; `{ENABLE}` turns it on'
 
 
-def trusted_warnings(snapshot: Snapshot, trusted: Iterable[str]) -> Iterator[str]:
+def trusted_subnet_warnings(snapshot: Snapshot, trusted: Iterable[str]) -> Iterator[str]:
     for subnet in trusted:
-        if own := _own_addresses(snapshot, subnet):
+        if own := _describe_swarm_addresses_in(snapshot, subnet):
             yield (
                 f"--proxy-trusted {subnet} contains {own}, so containers can claim any address and pass `allow`; "
                 "name only your load balancers"
             )
 
 
-def _served(snapshot: Snapshot, before: Service, after: Service) -> ServiceSpec:
+def _spec_as_served(snapshot: Snapshot, before: Service, after: Service) -> ServiceSpec:
     """The changed spec as the proxies will serve it.
 
     A clone keeps the guards of its original stack, even if its Compose file leaves them out."""
     if clone_owning(snapshot, after.spec.name) is None:
         return after.spec
-    return as_served(snapshot.with_changes([Update(after) if before.id else Create(after)]), after.spec)
+    return spec_with_served_routes(snapshot.with_changes([Update(after) if before.id else Create(after)]), after.spec)
 
 
-def _left_out(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:
+def _lost_guard_warnings(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:
     """Yields a warning for each kind of guard (`basic-auth`, `allow`, `login`) that routes lose.
 
     Files and labels state whole routes. Flags remove only the guards that they name, which needs no warning."""
@@ -83,7 +87,7 @@ def _left_out(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> It
         yield f"{some_of(names, MAX_NAMED)} {'is' if len(names) == 1 else 'are'} no longer guarded by {option}"
 
 
-def _kept(snapshot: Snapshot, service: Service) -> Iterator[str]:
+def _kept_guard_warnings(snapshot: Snapshot, service: Service) -> Iterator[str]:
     revision = snapshot.revisions.get(service.revision_id) or ServiceRevision()
     earlier = {prefix_of(route): route for route in revision.spec.routes}
     if names := [
@@ -94,7 +98,7 @@ def _kept(snapshot: Snapshot, service: Service) -> Iterator[str]:
         yield f"the rollback keeps the guards of {some_of(names, MAX_NAMED)}; `service update --domain-add` changes them"
 
 
-def _bypasses(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[str]:
+def _bypass_warnings(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[str]:
     guarded = [route_name(route) for route in open_routes(spec) if guards_of(route)]
     default = snapshot.networks.by_name(DEFAULT_NETWORK)
     if guarded and default is not None and default.id in dict(networks_of(snapshot, spec.task)):
@@ -107,13 +111,13 @@ def _bypasses(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[str]:
         )
     allowed = dict.fromkeys(subnet for route in open_routes(spec) for subnet in route.allow)
     for subnet in allowed:
-        if own := _own_addresses(snapshot, subnet):
+        if own := _describe_swarm_addresses_in(snapshot, subnet):
             yield f"allow={subnet} contains {own}, so containers of any network can pass it; name a smaller subnet"
     if allowed:
-        yield from trusted_warnings(snapshot, (snapshot.cluster or Cluster()).spec.proxy.trusted)
+        yield from trusted_subnet_warnings(snapshot, (snapshot.cluster or Cluster()).spec.proxy.trusted)
 
 
-def _own_addresses(snapshot: Snapshot, subnet: str) -> str:
+def _describe_swarm_addresses_in(snapshot: Snapshot, subnet: str) -> str:
     """Names addresses in `subnet` from which containers call the proxy. Empty if it has none."""
     wanted = ip_network(subnet)
     for pool in (*((snapshot.cluster or Cluster()).spec.address_pools or DEFAULT_POOLS), BRIDGE_POOL):

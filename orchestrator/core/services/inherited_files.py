@@ -15,11 +15,11 @@ def inherited_files_warnings(snapshot: Snapshot, new: Service) -> Iterator[str]:
     `snapshot` is from before the update. A database gets no warning, because it is meant to continue with its files."""
     paths = set[str]()
     for key, _ in snapshot.tasks.slots(new.id) if anonymous.has_anonymous_data(snapshot, new) else ():
-        for each in anonymous.binding(snapshot, new, key):
+        for each in anonymous.required_by_slot(snapshot, new, key):
             is_new_image = each.holder.service_id == new.id and anonymous.has_other_image(
                 snapshot, each.holder, new.spec
             )
-            if each.volume.was_filled and is_new_image and not anonymous.is_of_database(new, each.holder):
+            if each.volume.was_filled and is_new_image and not anonymous.is_database_task(new, each.holder):
                 paths.add(each.volume.target)
     for path in sorted(paths):
         yield (

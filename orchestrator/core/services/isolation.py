@@ -19,7 +19,7 @@ from orchestrator.stacks.isolation import Confinement, leaves_node
 _CHECKED: Collection[Kind[Any]] = (kinds.SERVICE, kinds.NETWORK, kinds.VOLUME, kinds.SECRET, kinds.CONFIG)
 
 
-def yielded_domains(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
+def take_domains_from_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
     """Removes the domains of `spec` from the clones of its stack. Commit this together with `spec`."""
     domains, changes = {route.domain for route in spec.routes}, list[Change]()
     clones = (each for each in snapshot.table(kinds.STACK) if each.HasField("copy"))
@@ -38,7 +38,7 @@ def yielded_domains(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
     return changes
 
 
-def remember_in_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
+def save_routes_in_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
     """Saves the routes of a service that loses them all in its stack's clones, which still have its data."""
     changes = list[Change]()
     for stack in snapshot.table(kinds.STACK):
@@ -63,7 +63,7 @@ def check_clones(before: Snapshot, changes: Collection[Change]) -> None:
         stack = clone_owning(after, new.spec.name) or stack_named(after, new.spec.labels.get(STACK_LABEL, ""))
         if not stack.HasField("copy"):
             continue
-        lost = [each for spec in _specs(after, kind, new) for each in _forbidden(after, stack, kind, spec)]
+        lost = [each for spec in _specs(after, kind, new) for each in _isolation_violations(after, stack, kind, spec)]
         if lost:
             raise FailedPrecondition(
                 f'{kind.name} "{new.spec.name}" belongs to stack "{stack.spec.name}", an isolated clone of '
@@ -77,7 +77,7 @@ def _specs(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Any]:
     return list(snapshot.specs_of(obj)) if kind is kinds.SERVICE else [obj.spec]
 
 
-def _forbidden(snapshot: Snapshot, stack: Stack, kind: Kind[Any], spec: Any) -> Iterator[str]:
+def _isolation_violations(snapshot: Snapshot, stack: Stack, kind: Kind[Any], spec: Any) -> Iterator[str]:
     name = stack.spec.name
     if not spec.name.startswith(f"{name}_"):
         yield f"a name that does not begin with {name}_"

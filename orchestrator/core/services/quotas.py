@@ -29,24 +29,24 @@ from orchestrator.core.queries.update_status import is_automatic_rollback
 from orchestrator.core.store import Kind, kinds
 from orchestrator.core.store.changes import Change, key_of_change
 from orchestrator.core.store.snapshot import Snapshot
-from orchestrator.core.teams.obstacles import Obstacle, advised
+from orchestrator.core.teams.obstacles import Obstacle, describe_with_advice
 
 REHEARSAL_ROOM = 3  # times the quota, because a clone also has the jobs of its checks
 _FILES: tuple[Kind[Any], ...] = (kinds.SECRET, kinds.CONFIG)
-_WAYS = {"pids": "set a lower --limit-pids", "log_bytes": "lower the log options max-size or max-file"}
+_LIMIT_ADVICE = {"pids": "set a lower --limit-pids", "log_bytes": "lower the log options max-size or max-file"}
 
 
-class _Use(Enum):
+class _Environment(Enum):
     PRODUCTION = auto()
     PREVIEW = auto()
     REHEARSAL = auto()
 
 
-def _use_of(snapshot: Snapshot, name: str) -> _Use:
+def _environment_of(snapshot: Snapshot, name: str) -> _Environment:
     clone = clone_owning(snapshot, name)
     if clone is None:
-        return _Use.PRODUCTION
-    return _Use.REHEARSAL if clone.copy.rehearsal_id else _Use.PREVIEW
+        return _Environment.PRODUCTION
+    return _Environment.REHEARSAL if clone.copy.rehearsal_id else _Environment.PREVIEW
 
 
 def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
@@ -58,12 +58,12 @@ def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
     pods = [pod for _, id_ in written if (pod := pod_of(after, id_))]
     written += [(kinds.SERVICE, each.id) for pod in pods for each in pod.sidecars]  # they grow with their main service
     problems: list[str] = []
-    growths: dict[tuple[str, _Use], Counter[str]] = defaultdict(Counter)
+    growths: dict[tuple[str, _Environment], Counter[str]] = defaultdict(Counter)
     for kind, id_ in dict.fromkeys(written):
         old, new = before.get(kind, id_), after.get(kind, id_)
         if new is None or (team := before.teams.owner_of(new.spec.name)) is None:
             continue
-        total = growths[team.id, _use_of(after, new.spec.name)]
+        total = growths[team.id, _environment_of(after, new.spec.name)]
         if kind in _FILES:
             replaced = before.table(kind).by_name(new.spec.name)
             total["file_bytes"] += len(new.spec.data) - (len(replaced.spec.data) if replaced else 0)
@@ -72,15 +72,17 @@ def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
             growth.subtract(_usage(before, old) if old else ())
             total.update(growth)
             found = *_missing_limits(team.spec, new, growth), *_exceeded_limits(after, team.spec, old or Service(), new)
-            problems += (advised(team.spec, each) for each in found)
+            problems += (describe_with_advice(team.spec, each) for each in found)
     for (team_id, use), growth in growths.items():
         spec = before.teams[team_id].spec
-        problems += (advised(spec, each) for each in _exceeded_quotas(after, spec, use, growth, unstored=Counter()))
+        problems += (
+            describe_with_advice(spec, each) for each in _exceeded_quotas(after, spec, use, growth, unstored=Counter())
+        )
     if problems:
         raise FailedPrecondition("\n".join(problems))
 
 
-def foreseen_obstacles(
+def predict_quota_obstacles(
     snapshot: Snapshot,
     team: TeamSpec,
     services: Iterable[ServiceSpec],
@@ -89,7 +91,7 @@ def foreseen_obstacles(
     """Yields what `check_quotas` would also refuse, so that a request that lacks rights shows all its problems at once.
 
     `files` has the kind, name and size of each secret and config."""
-    total, use = Counter[str](), _Use.PRODUCTION
+    total, use = Counter[str](), _Environment.PRODUCTION
     for kind, name, size in files:
         replaced = snapshot.table(kind).by_name(name)
         total["file_bytes"] += size - (len(replaced.spec.data) if replaced else 0)
@@ -98,9 +100,9 @@ def foreseen_obstacles(
             check_service_spec(spec)
         except InvalidArgument:
             continue  # its numbers may mean nothing
-        use = _use_of(snapshot, spec.name)
-        if use is _Use.PRODUCTION and CLONE_LABEL in spec.labels:  # a new preview is not stored yet
-            use = _Use.PREVIEW
+        use = _environment_of(snapshot, spec.name)
+        if use is _Environment.PRODUCTION and CLONE_LABEL in spec.labels:  # a new preview is not stored yet
+            use = _Environment.PREVIEW
         old = snapshot.services.by_name(spec.name)
         new = Service(id=old.id if old else "", spec=spec)
         growth = _usage(snapshot, new)
@@ -112,7 +114,7 @@ def foreseen_obstacles(
 
 
 def team_usage(snapshot: Snapshot, team: TeamSpec) -> TeamUsage:
-    used, cluster = _used_by(snapshot, team, _Use.PREVIEW), snapshot.cluster
+    used, cluster = _used_by(snapshot, team, _Environment.PREVIEW), snapshot.cluster
     return TeamUsage(
         name=team.name,
         used=Quota(**{field: used[field] for field in MEASURES}),
@@ -127,14 +129,17 @@ def _usage(snapshot: Snapshot, service: Service) -> Counter[str]:
     return usage_of(service, len(snapshot.nodes), snapshot.specs_of(service)[-1].task, pod.main if pod else None)
 
 
-def _used_by(snapshot: Snapshot, team: TeamSpec, use: _Use) -> Counter[str]:
+def _used_by(snapshot: Snapshot, team: TeamSpec, use: _Environment) -> Counter[str]:
     """How much of its quotas the team uses.
 
     Earlier versions of secrets and configs do not count, because members cannot remove them."""
-    owns, counted = name_matcher(prefixes_of(team)), {use, _Use.PRODUCTION} if use is _Use.PREVIEW else {use}
+    owns, counted = (
+        name_matcher(prefixes_of(team)),
+        {use, _Environment.PRODUCTION} if use is _Environment.PREVIEW else {use},
+    )
 
     def counts(name: str) -> bool:
-        return bool(owns(name)) and _use_of(snapshot, name) in counted
+        return bool(owns(name)) and _environment_of(snapshot, name) in counted
 
     used = sum((_usage(snapshot, each) for each in snapshot.services if counts(each.spec.name)), Counter[str]())
     for kind in _FILES:
@@ -154,27 +159,27 @@ def _missing_limits(team: TeamSpec, service: Service, growth: Counter[str]) -> I
 
 
 def _exceeded_limits(snapshot: Snapshot, team: TeamSpec, old: Service, new: Service) -> Iterator[Obstacle]:
-    limits, had = limits_of(snapshot.cluster, team), _asked(old.spec)
+    limits, had = limits_of(snapshot.cluster, team), _requested_limits(old.spec)
     for spec in snapshot.specs_of(new):
-        for field, asked in _asked(spec).items():
+        for field, asked in _requested_limits(spec).items():
             limit = getattr(limits, field)
             if limit and asked > max(limit, had[field]):
                 noun, flag, show = LIMITS[field]
                 yield Obstacle(
                     f'service "{spec.name}" asks for {show(asked)}, but the limit of team {team.name} for the {noun} is '
                     f"{show(limit)}",
-                    _WAYS[field],
+                    _LIMIT_ADVICE[field],
                     f"--limit-{flag} {show(asked)}",
                 )
 
 
-def _asked(spec: ServiceSpec) -> dict[str, int]:
+def _requested_limits(spec: ServiceSpec) -> dict[str, int]:
     """The limits that the spec asks for, by the fields of `TeamLimits`."""
     return {"pids": spec.task.limits.pids, "log_bytes": file_limit(spec.task.log)}
 
 
 def _exceeded_quotas(
-    snapshot: Snapshot, team: TeamSpec, use: _Use, growth: Counter[str], unstored: Counter[str]
+    snapshot: Snapshot, team: TeamSpec, use: _Environment, growth: Counter[str], unstored: Counter[str]
 ) -> Iterator[Obstacle]:
     """Yields an obstacle for each quota that `growth` would exceed.
 
@@ -184,7 +189,7 @@ def _exceeded_quotas(
     used = _used_by(snapshot, team, use) if grown else Counter[str]()
     for field in grown:
         needed, allowed = used[field] + unstored[field], getattr(quota, field)
-        if use is _Use.REHEARSAL:
+        if use is _Environment.REHEARSAL:
             needed = math.ceil(needed / REHEARSAL_ROOM)
         if needed > allowed:
             noun, flag, show = MEASURES[field]

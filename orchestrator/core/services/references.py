@@ -7,11 +7,11 @@ from swarm.specs.storage.volumes import DRIVER, plugin_of
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.lookup import find, find_network
-from orchestrator.core.services.routes import name_secrets
+from orchestrator.core.services.routes import resolve_route_secrets
 from orchestrator.core.store import Snapshot, kinds
 
 
-def name_declared(snapshot: Snapshot, container: types.ContainerSpec) -> None:
+def link_declared_volumes(snapshot: Snapshot, container: types.ContainerSpec) -> None:
     """Sets `Mount.declared` for each mount of a volume whose options the managers store. Raises InvalidArgument."""
     for mount in container.mounts:
         mount.ClearField("declared")
@@ -57,7 +57,7 @@ def with_object_ids(snapshot: Snapshot, spec: types.ServiceSpec) -> types.Servic
             raise InvalidArgument(f'task.networks: service "{spec.name}" names network "{network.spec.name}" twice')
         seen.add(network.id)
         attachment.network = network.id
-    name_declared(snapshot, stored.task.container)
+    link_declared_volumes(snapshot, stored.task.container)
     bind_secrets(stored.task.container)  # a client may change `env` alone
     for variable in stored.task.container.secret_variables:
         if snapshot.table(kinds.SECRET).by_name(variable.name) is None:
@@ -68,5 +68,5 @@ def with_object_ids(snapshot: Snapshot, spec: types.ServiceSpec) -> types.Servic
     for kind, reference in kinds.references(stored.task):
         found = find(snapshot, kind, reference.id or reference.name)
         reference.id, reference.name = found.id, found.spec.name
-    name_secrets(snapshot, stored)
+    resolve_route_secrets(snapshot, stored)
     return stored

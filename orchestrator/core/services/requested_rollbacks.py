@@ -17,18 +17,18 @@ from orchestrator.core.services.changes import check_updatable, scale_sidecars, 
 from orchestrator.core.services.databases import may_convert_data
 from orchestrator.core.services.edits import (
     OwnChange,
-    change_at,
+    change_of_command,
     forget_failures,
     is_failure_undone,
-    own_failure,
+    recent_failed_edit,
+    settings_last_changed_by_others,
     settings_of,
-    settings_of_others,
 )
 from orchestrator.core.services.gate import Admitted, Proposal, admit
 from orchestrator.core.services.rollbacks import restored_spec, restored_whole_spec
-from orchestrator.core.services.routes import name_secrets
-from orchestrator.core.services.undoing import Why, earlier_revision, undo
-from orchestrator.core.services.verdicts import last_served
+from orchestrator.core.services.routes import resolve_route_secrets
+from orchestrator.core.services.undoing import UndoReason, earlier_revision, undo
+from orchestrator.core.services.verdicts import last_served_revision_id
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 
 
@@ -54,16 +54,16 @@ def roll_back_service(
         changed = copy_of(service)
         changed.ClearField("canary")
         return Admitted([Update(changed)])
-    if not number and _went_back_unasked(snapshot, service):
+    if not number and _was_rolled_back_for_user(snapshot, service):
         return Admitted([], [f"service {service.spec.name} went back already; --to chooses an earlier revision"])
     is_rolling_back = service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_STARTED
     if not number and is_rolling_back and not is_automatic_rollback(service):
         return Admitted([], [f"service {service.spec.name} is rolling back already; --to chooses another revision"])
     if number:
-        return _return_to(snapshot, service, _numbered(snapshot, service, number), now, ids=ids)
+        return _return_to(snapshot, service, _find_revision_by_number(snapshot, service, number), now, ids=ids)
     previous = snapshot.revisions.get(service.previous_revision_id) if toggles else earlier_revision(snapshot, service)
     if previous is None:
-        raise FailedPrecondition(_without_previous(snapshot, service))
+        raise FailedPrecondition(_why_no_previous_revision(snapshot, service))
     _check_not_one_way(snapshot, service, previous)
     return _return_to(snapshot, service, previous, now, ids=ids)
 
@@ -86,7 +86,7 @@ def restore_previous_spec(
     is_barred = not has_same_tasks and service.served_revisions and not service.previous_revision_id
     if is_barred or service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_STARTED:
         return None
-    name_secrets(snapshot, before)
+    resolve_route_secrets(snapshot, before)
     restored, problem = restored_whole_spec(snapshot, service, before)
     if restored == service.spec and is_automatic_rollback(service):
         return None
@@ -95,7 +95,7 @@ def restore_previous_spec(
         update = update_service(snapshot, service, restored, service.meta.version, ids=ids, is_rollback=True)
     else:
         _check_not_one_way(snapshot, service, target)
-        changed, revisions = undo(snapshot, service, restored, Why(), now, ids=ids, target=target)
+        changed, revisions = undo(snapshot, service, restored, UndoReason(), now, ids=ids, target=target)
         keep_count(service, changed)
         update = _admit_rollback(snapshot, service, changed, revisions)
     return scale_sidecars(snapshot, service, restored, update)
@@ -107,9 +107,9 @@ def undo_own_failure(
     """Undoes only what the user's failed command has changed. This is the second half of `update || rollback`.
 
     Returns None if `roll_back_service` must answer instead. Raises what that raises."""
-    if (failed := own_failure(service, user, now)) is None:
+    if (failed := recent_failed_edit(service, user, now)) is None:
         return None
-    own, name = change_at(service, failed.index + 1), service.spec.name
+    own, name = change_of_command(service, failed.index + 1), service.spec.name
     service = copy_of(service)
     forget_failures(service, user)
 
@@ -117,14 +117,16 @@ def undo_own_failure(
         warning = f"{reason}, so nothing rolls back; to roll back anyway, repeat the command"
         return Admitted([Update(service)], [warning])
 
-    if reason := _why_nothing_is_left(snapshot, own, failed):
+    if reason := _why_nothing_to_undo(snapshot, own, failed):
         return staying(reason)
     has_own_tasks = failed.served_revision_id != failed.revision_id
-    served = snapshot.revisions.get(failed.served_revision_id if has_own_tasks else last_served(snapshot, service))
+    served = snapshot.revisions.get(
+        failed.served_revision_id if has_own_tasks else last_served_revision_id(snapshot, service)
+    )
     if served is None:
         return None
     restored = restored_spec(snapshot, service, served)[0]
-    kept = settings_of(own.later) | settings_of_others(snapshot, service, user)
+    kept = settings_of(own.later) | settings_last_changed_by_others(snapshot, service, user)
     spec = with_settings(restored, service.spec, kept)
     if spec.task == service.spec.task:
         return None if own.is_undone(snapshot) else staying(f"nothing is left of your last change of service {name}")
@@ -134,9 +136,9 @@ def undo_own_failure(
     return Admitted(undone.changes, [*undone.warnings, *notes])
 
 
-def without_failure(snapshot: Snapshot, service: types_pb2.Service, user: str, now: float) -> Admitted | None:
+def result_if_nothing_failed(snapshot: Snapshot, service: types_pb2.Service, user: str, now: float) -> Admitted | None:
     """The result of `rollback --if-failed`, if the user has no failed change to undo. None otherwise."""
-    name, failed = service.spec.name, own_failure(service, user, now)
+    name, failed = service.spec.name, recent_failed_edit(service, user, now)
     if failed is None:
         return Admitted([], [f"you have no failed change of service {name} to undo, so it stays as it is"])
     if is_failure_undone(snapshot, service, failed):
@@ -144,12 +146,12 @@ def without_failure(snapshot: Snapshot, service: types_pb2.Service, user: str, n
     return None
 
 
-def _why_nothing_is_left(snapshot: Snapshot, own: OwnChange, failed: types_pb2.Edit) -> str:
+def _why_nothing_to_undo(snapshot: Snapshot, own: OwnChange, failed: types_pb2.Edit) -> str:
     """Says why a failed command has left nothing to undo. Empty if a rollback may have something to undo."""
     change = f"your last change of service {own.service.spec.name}"
     if sentence := own.overtaken():
         return f"your last change was overtaken when {sentence}"
-    if failed.revision_id == failed.served_revision_id == last_served(snapshot, own.service):
+    if failed.revision_id == failed.served_revision_id == last_served_revision_id(snapshot, own.service):
         return f"{change} replaced no tasks"
     return f"{change} was rolled back already" if own.later and own.is_undone(snapshot) else ""
 
@@ -173,7 +175,7 @@ def _return_to(
     kept: Collection[str] = (),
 ) -> Admitted:
     restored, problem = restored_spec(snapshot, service, target, takes_closed=True)
-    changed, revisions = undo(snapshot, service, restored, Why(), now, ids=ids, kept=kept, target=target)
+    changed, revisions = undo(snapshot, service, restored, UndoReason(), now, ids=ids, kept=kept, target=target)
     changed.ClearField("canary")
     which = "its previous version" if target.id == service.previous_revision_id else f"revision {target.number}"
     _check_possible(snapshot, service, changed.spec, which, problem)
@@ -213,7 +215,7 @@ def _check_possible(
         )
 
 
-def _without_previous(snapshot: Snapshot, service: types_pb2.Service) -> str:
+def _why_no_previous_revision(snapshot: Snapshot, service: types_pb2.Service) -> str:
     name = service.spec.name
     if len(snapshot.revisions.of_service(service.id)) == 1:
         return (
@@ -225,7 +227,7 @@ def _without_previous(snapshot: Snapshot, service: types_pb2.Service) -> str:
     elif (
         is_paused(service)
         and may_convert_data(snapshot, service)
-        and last_served(snapshot, service) == service.revision_id
+        and last_served_revision_id(snapshot, service) == service.revision_id
     ):
         reason = "has opened its data with the new version, and an earlier one may not read it"
     elif service.rolled_back_revisions:
@@ -235,7 +237,7 @@ def _without_previous(snapshot: Snapshot, service: types_pb2.Service) -> str:
     return f'service "{name}" {reason}; choose a revision with --to (`swarmctl service history {name}` lists them)'
 
 
-def _went_back_unasked(snapshot: Snapshot, service: types_pb2.Service) -> bool:
+def _was_rolled_back_for_user(snapshot: Snapshot, service: types_pb2.Service) -> bool:
     """Whether the service was rolled back already, by the swarm's default failure action or with its stack.
 
     `deploy || service rollback` then has nothing left to do. False if the service's own `failure_action: rollback` did
@@ -250,7 +252,7 @@ def _went_back_unasked(snapshot: Snapshot, service: types_pb2.Service) -> bool:
     return is_automatic_rollback(service) and not has_asked
 
 
-def _numbered(snapshot: Snapshot, service: types_pb2.Service, number: int) -> types_pb2.ServiceRevision:
+def _find_revision_by_number(snapshot: Snapshot, service: types_pb2.Service, number: int) -> types_pb2.ServiceRevision:
     name = service.spec.name
     for revision in snapshot.revisions.of_service(service.id):
         if revision.number == number:

@@ -8,7 +8,7 @@ from orchestrator.core.queries.update_status import set_status
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
-def resumed_updates(snapshot: Snapshot, cluster: Cluster, now: float) -> list[Change]:
+def restart_updates_after_isolation(snapshot: Snapshot, cluster: Cluster, now: float) -> list[Change]:
     """Restarts the running updates when the swarm's isolation ends, so that failures during the isolation are ignored.
 
     The changes belong in the transaction that writes `cluster`."""

@@ -11,7 +11,7 @@ from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.volumes import without_new_declarations
 from swarm.v1.types_pb2 import Node, Service, ServiceRevision, ServiceSpec, Task, TaskSpec
 
-from orchestrator.core.queries.renamed_hosts import may_keep
+from orchestrator.core.queries.renamed_hosts import may_keep_task
 from orchestrator.core.store import Snapshot
 
 KEPT_REVISIONS = 10  # newest revisions of each service, for `service history` and `service rollback --to`
@@ -23,9 +23,9 @@ def next_revision(snapshot: Snapshot, service: Service, spec: ServiceSpec, ids: 
     return ServiceRevision(id=ids(), service_id=service.id, number=number, spec=spec, replaced_number=current.number)
 
 
-def replaces(new: ServiceRevision, old: ServiceRevision) -> bool:
+def requires_new_tasks(new: ServiceRevision, old: ServiceRevision) -> bool:
     """Whether the revisions differ so that new tasks must replace the old ones."""
-    after, before = _to_compare(new), _to_compare(old)
+    after, before = _comparable_task_spec(new), _comparable_task_spec(old)
     if is_of_manifest(new.spec) or is_of_manifest(old.spec):
         after, before = deepcopy(after), deepcopy(before)
         for task in (after, before):
@@ -42,22 +42,24 @@ def replaces(new: ServiceRevision, old: ServiceRevision) -> bool:
     return after != filled
 
 
-def only_constrains(new: ServiceRevision, old: ServiceRevision) -> bool:
+def differs_only_in_constraints(new: ServiceRevision, old: ServiceRevision) -> bool:
     """Whether only the constraints differ. As in Docker, a task then stays if its node meets the new ones."""
     constraints = new.spec.task.placement.constraints
     if is_job(new.spec) or constraints == old.spec.task.placement.constraints:
         return False
     same = deepcopy(old)
     same.spec.task.placement.constraints[:] = constraints
-    return not replaces(new, same)
+    return not requires_new_tasks(new, same)
 
 
-def meets(node: Node | None, task: Task, spec: TaskSpec) -> bool:
+def may_stay_on_node(node: Node | None, task: Task, spec: TaskSpec) -> bool:
     """Whether the constraints of `spec` let the task stay on its node."""
-    return node is not None and all(may_keep(node, task, parse_constraint(text)) for text in spec.placement.constraints)
+    return node is not None and all(
+        may_keep_task(node, task, parse_constraint(text)) for text in spec.placement.constraints
+    )
 
 
-def _to_compare(revision: ServiceRevision) -> TaskSpec:
+def _comparable_task_spec(revision: ServiceRevision) -> TaskSpec:
     """The revision's task spec. For a job it omits the versions of secrets, so a new password does not rerun it."""
     spec = revision.spec
     if not is_job(spec) or not secrets_of(*containers_of(spec.task)):

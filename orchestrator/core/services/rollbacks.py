@@ -30,7 +30,7 @@ from swarm.v1.types_pb2 import (
     UpdateOrder,
 )
 
-from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 
 
@@ -57,7 +57,7 @@ def restored_spec(
     latest = snapshot.revisions.get(service.revision_id) or ServiceRevision()
     _set_routes(restored, _restored_routes(snapshot, service, target.spec, latest.spec), ports)
     match_labels(restored.routes)
-    problem = _problem(snapshot, service, restored, takes_closed) if restored.routes else ""
+    problem = _why_routes_cannot_return(snapshot, service, restored, takes_closed) if restored.routes else ""
     return (kept if problem else restored), problem
 
 
@@ -70,7 +70,9 @@ def restored_whole_spec(snapshot: Snapshot, service: Service, before: ServiceSpe
     routes = list(_restored_routes(snapshot, service, before, service.spec))
     _set_routes(restored, routes, before.image_ports or service.spec.image_ports)
     match_labels(restored.routes)
-    return restored, _problem(snapshot, service, restored, takes_closed=True) if restored.routes else ""
+    return restored, _why_routes_cannot_return(
+        snapshot, service, restored, takes_closed=True
+    ) if restored.routes else ""
 
 
 def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.ValueType:
@@ -86,10 +88,15 @@ def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.Va
 def _restored_routes(snapshot: Snapshot, service: Service, old: ServiceSpec, new: ServiceSpec) -> Iterator[Route]:
     """The service's routes once its update from `old` to `new` is undone. Later changes stay, and no route loses a guard."""
     before, updated, now = _by_prefix(old), _by_prefix(new), _by_prefix(service.spec)
-    others = {prefix_of(route) for each in all_routed(snapshot) if each.id != service.id for route in each.spec.routes}
+    others = {
+        prefix_of(route)
+        for each in services_with_routes(snapshot)
+        if each.id != service.id
+        for route in each.spec.routes
+    }
     before = {prefix: route for prefix, route in before.items() if not (is_closed(route) and prefix in others)}
     last = _last_routes(snapshot, service)
-    table = table_with(service.spec, all_routed(snapshot))
+    table = table_with(service.spec, services_with_routes(snapshot))
     earlier_ports = _earlier_ports(before, updated)
     for prefix in {**now, **before}:
         current, route = now.get(prefix), before.get(prefix)
@@ -98,7 +105,7 @@ def _restored_routes(snapshot: Snapshot, service: Service, old: ServiceSpec, new
         elif route is not None and not route.redirect:
             if current is None or current.redirect:
                 route = with_guards_of(route, last.get(prefix, route))
-            route = _guarded_like(snapshot, route, table.serving(prefix) or Route())
+            route = _with_current_guards(snapshot, route, table.serving(prefix) or Route())
         elif current is not None and guards_of(current):  # a missing route and a redirect cannot have guards
             route = deepcopy(current)
             route.port = earlier_ports.get(route.port, route.port)
@@ -125,7 +132,7 @@ def _earlier_ports(before: Mapping[Prefix, Route], updated: Mapping[Prefix, Rout
     }
 
 
-def _guarded_like(snapshot: Snapshot, route: Route, serving: Route) -> Route:
+def _with_current_guards(snapshot: Snapshot, route: Route, serving: Route) -> Route:
     """The route with the guards (`basic-auth`, `allow`, `login`) of the route that serves its prefix now.
 
     If the route keeps its own `basic-auth` secret, it gets the newest version of that secret."""
@@ -150,7 +157,7 @@ def _set_routes(spec: ServiceSpec, routes: Iterable[Route], ports: Iterable[int]
     spec.image_ports[:] = ports if needs_default_port(spec) else ()
 
 
-def _problem(snapshot: Snapshot, service: Service, spec: ServiceSpec, takes_closed: bool) -> str:
+def _why_routes_cannot_return(snapshot: Snapshot, service: Service, spec: ServiceSpec, takes_closed: bool) -> str:
     try:
         Routes().check(spec)
     except InvalidArgument as error:
@@ -160,7 +167,7 @@ def _problem(snapshot: Snapshot, service: Service, spec: ServiceSpec, takes_clos
     for secret in route_secrets(spec.routes):
         if snapshot.get(kinds.SECRET, secret.id) is None:
             return f'secret "{secret.name}" of a route was removed'
-    routed = all_routed(snapshot)
+    routed = services_with_routes(snapshot)
     if changed := next(changed_guards(table_with(service.spec, routed), table_with(spec, routed)), None):
         prefix, _, _ = changed
         return f"{prefix} would lose its basic-auth, login or allow"

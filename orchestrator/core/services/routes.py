@@ -14,11 +14,11 @@ from swarm.specs.syntax.checks import in_field
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.queries.lookup import find
-from orchestrator.core.queries.routes import all_routed, console_service
+from orchestrator.core.queries.routes import console_service, services_with_routes
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 
 
-def name_secrets(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
+def resolve_route_secrets(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
     """Fills in the id and the name of each secret that the routes name. Raises NotFound."""
     for secret in route_secrets(spec.routes):
         try:
@@ -38,7 +38,7 @@ def check_secrets(
 
     `skipped` are names of secrets. Raises InvalidArgument, NotFound."""
     new = types.ServiceSpec(name=spec.name, routes=[route for route in spec.routes if route not in before.routes])
-    name_secrets(snapshot, new)
+    resolve_route_secrets(snapshot, new)
     for id_ in {secret.id for secret in route_secrets(new.routes) if secret.name not in skipped}:
         secret = snapshot.table(kinds.SECRET)[id_]
         users = [route for route in new.routes if id_ in (each.id for each in route_secrets([route]))]
@@ -46,7 +46,7 @@ def check_secrets(
             check_contents(users, {secret.spec.name: secret.spec})
 
 
-def release_routes(snapshot: Snapshot, spec: types.ServiceSpec) -> list[Change]:
+def take_routes_from_stack(snapshot: Snapshot, spec: types.ServiceSpec) -> list[Change]:
     """Removes the routes of `spec` from the other services of its stack. Commit this together with `spec`."""
     stack, wanted = spec.labels.get(STACK_LABEL), set(map(prefix_of, spec.routes))
     changes: list[Change] = []
@@ -74,7 +74,7 @@ def check_routes(snapshot: Snapshot, spec: types.ServiceSpec, before: types.Serv
     rivals = (*snapshot.services.with_domains(route.domain for route in spec.routes), console_service(snapshot))
     if conflict := next(route_conflicts(spec, (each.spec for each in rivals if each is not None)), None):
         raise AlreadyExists(f'service "{spec.name}": {conflict}; {conflict.advice}')
-    routed = next((each.spec for each in all_routed(snapshot) if each.spec.name != spec.name), None)
+    routed = next((each.spec for each in services_with_routes(snapshot) if each.spec.name != spec.name), None)
     if routed is None and not spec.routes:
         return
     cluster = snapshot.cluster or types.Cluster()

@@ -23,7 +23,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.shared_storage import allowed_nodes, has_choice_of_nodes, shared_volumes
-from orchestrator.core.volumes.slot_data import in_place_of
+from orchestrator.core.volumes.slot_data import placeholder_task
 from orchestrator.core.volumes.slots import local_volumes
 from orchestrator.validation.services import starts_first
 
@@ -43,11 +43,13 @@ def is_sole_writer(snapshot: Snapshot, service: Service) -> bool:
     return not any(name for each in pod for name in local_volumes(snapshot, each.spec.task, with_fresh=False))
 
 
-def runs_once(snapshot: Snapshot, service: Service) -> bool:
+def never_overlaps_tasks(snapshot: Snapshot, service: Service) -> bool:
     """Whether an old task always stops before its successor starts."""
     if is_singleton(service.spec) or any(always_stops_first(snapshot, each) for each in _pod_of(snapshot, service)):
         return True
-    return is_sole_writer(snapshot, service) and (_has_choice(snapshot, service) or _must_leave(snapshot, service))
+    return is_sole_writer(snapshot, service) and (
+        _has_several_allowed_nodes(snapshot, service) or _may_run_on_excluded_node(snapshot, service)
+    )
 
 
 def needs_lease(snapshot: Snapshot, service: Service) -> bool:
@@ -57,7 +59,9 @@ def needs_lease(snapshot: Snapshot, service: Service) -> bool:
     managers = sum(node.spec.desired_role != NODE_ROLE_WORKER for node in snapshot.nodes.managers())
     if is_singleton(service.spec):
         return True
-    may_fail_over = managers >= MIN_MANAGERS and is_sole_writer(snapshot, service) and _has_choice(snapshot, service)
+    may_fail_over = (
+        managers >= MIN_MANAGERS and is_sole_writer(snapshot, service) and _has_several_allowed_nodes(snapshot, service)
+    )
     return may_fail_over and not _is_bound_by_directory(snapshot, service)
 
 
@@ -67,7 +71,7 @@ def order_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[s
     Singletons have their own warning."""
     spec = new.spec
     is_news = not starts_first(old.spec) or old.revision_id != new.revision_id
-    if not (starts_first(spec) and is_news) or is_singleton(spec) or not runs_once(snapshot, new):
+    if not (starts_first(spec) and is_news) or is_singleton(spec) or not never_overlaps_tasks(snapshot, new):
         return
     if (role := role_of(snapshot, new)).is_database:
         yield (
@@ -83,16 +87,16 @@ def order_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[s
 
 def lease_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
     """Asks for the label `swarm.database` if a service of unknown kind begins to have one replica on shared storage."""
-    storage = _sole_storage(snapshot, new)
-    is_news = storage and storage != _sole_storage(snapshot, old)
-    if is_news and role_of(snapshot, new).is_undeclared and not runs_once(snapshot, new):
+    storage = _shared_volume_of_single_replica(snapshot, new)
+    is_news = storage and storage != _shared_volume_of_single_replica(snapshot, old)
+    if is_news and role_of(snapshot, new).is_undeclared and not never_overlaps_tasks(snapshot, new):
         yield (
             f"service {new.spec.name} writes to the shared volume {storage}, and a host that is cut off keeps its task running "
             f"beside the next one; if only one may write, give it the label {DATABASE_LABEL}=true, and otherwise false"
         )
 
 
-def _sole_storage(snapshot: Snapshot, service: Service) -> str:
+def _shared_volume_of_single_replica(snapshot: Snapshot, service: Service) -> str:
     """A shared volume that the service's only replica writes to. Empty if there is none."""
     spec = service.spec
     is_single = mode_name(spec) == "replicated" and most_replicas(spec) <= 1 and not spec.task.HasField("one_off")
@@ -105,12 +109,12 @@ def _pod_of(snapshot: Snapshot, service: Service) -> Sequence[Service]:
     return (service,) if pod is None else (pod.main, *pod.sidecars)
 
 
-def _has_choice(snapshot: Snapshot, service: Service) -> bool:
+def _has_several_allowed_nodes(snapshot: Snapshot, service: Service) -> bool:
     main = _pod_of(snapshot, service)[0]
     return has_choice_of_nodes(snapshot, main.id, main.spec.task)
 
 
-def _must_leave(snapshot: Snapshot, service: Service) -> bool:
+def _may_run_on_excluded_node(snapshot: Snapshot, service: Service) -> bool:
     """Whether a task may still run on a node that the constraints exclude."""
     main = _pod_of(snapshot, service)[0]
     used = {
@@ -139,7 +143,7 @@ def _may_write_to_server(snapshot: Snapshot, service: Service) -> bool:
 def _is_bound_by_directory(snapshot: Snapshot, service: Service) -> bool:
     main = _pod_of(snapshot, service)[0]
     return most_replicas(main.spec) <= 1 and any(
-        each.data.node_id for each in directories_of(snapshot, in_place_of(main, 1))
+        each.data.node_id for each in directories_of(snapshot, placeholder_task(main, 1))
     )
 
 

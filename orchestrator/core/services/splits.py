@@ -9,7 +9,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.companions import linked_groups
 from orchestrator.core.volumes.homes import volumes_with_primary
-from orchestrator.core.volumes.slots import primary_of
+from orchestrator.core.volumes.slots import find_slot_node
 
 
 def split_warnings(snapshot: Snapshot, services: Iterable[types.Service]) -> Iterator[str]:
@@ -31,5 +31,5 @@ def _nodes_with_data(snapshot: Snapshot, service: types.Service) -> set[str]:
     if homes := {volume.home.node_id for volume in volumes_with_primary(snapshot, spec)} - {""}:
         return homes
     current = list(filter(is_live, tasks)) or sorted(tasks, key=lambda task: task.meta.created_index)[-1:]
-    slot_nodes = (primary_of(snapshot, task, spec) for task in current)
+    slot_nodes = (find_slot_node(snapshot, task, spec) for task in current)
     return {slot_node.node_id for slot_node in slot_nodes if slot_node is not None and slot_node.volume}

@@ -22,11 +22,11 @@ from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec
 
 from orchestrator.core.queries.update_status import is_automatic_rollback, set_status
 from orchestrator.core.services.revisions import next_revision
-from orchestrator.core.services.verdicts import last_served, with_served
+from orchestrator.core.services.verdicts import last_served_revision_id, served_revisions_with
 from orchestrator.core.store import Change, Create, Snapshot, copy_of
 
 
-class Why(NamedTuple):
+class UndoReason(NamedTuple):
     """Why a change is undone, as the update status will say."""
 
     cause: types.UpdateCause.ValueType = types.UPDATE_CAUSE_REQUEST
@@ -42,7 +42,7 @@ def undo(
     snapshot: Snapshot,
     service: Service,
     before: ServiceSpec,
-    why: Why,
+    why: UndoReason,
     now: float,
     *,
     ids: IdSource,
@@ -54,7 +54,9 @@ def undo(
     `target` is the revision that `before` comes from, if the caller has chosen one. After a failure, that is the last
     revision that ran successfully."""
     is_requested = why.cause == types.UPDATE_CAUSE_REQUEST
-    served = target if target and not is_requested else snapshot.revisions.get(last_served(snapshot, service))
+    served = (
+        target if target and not is_requested else snapshot.revisions.get(last_served_revision_id(snapshot, service))
+    )
     spec = safe = with_settings(before, service.spec, kept)
     if served is not None and not is_job(spec):
         safe = with_settings(spec, served.spec, changed_in_tasks(served.spec, service.spec).intersection(kept))
@@ -65,10 +67,10 @@ def undo(
         created.append(Create(revision))
         return revision
 
-    back = _revision_like(snapshot, service, safe, target) or new_revision(safe)
+    back = _revision_with_same_tasks(snapshot, service, safe, target) or new_revision(safe)
     changed.spec.CopyFrom(spec)
-    changed.served_revisions[:] = with_served(snapshot, service, served.id if served else "")
-    changed.rolled_back_revisions[:] = _rolled_back(snapshot, changed, back)
+    changed.served_revisions[:] = served_revisions_with(snapshot, service, served.id if served else "")
+    changed.rolled_back_revisions[:] = _rolled_back_numbers(snapshot, changed, back)
     if spec.task != safe.task:
         changed.revision_id, changed.previous_revision_id = new_revision(spec).id, back.id
         cause = types.UPDATE_CAUSE_UNSPECIFIED if is_requested else why.cause
@@ -104,7 +106,7 @@ def earlier_revision(snapshot: Snapshot, service: Service) -> ServiceRevision | 
     )
 
 
-def _revision_like(
+def _revision_with_same_tasks(
     snapshot: Snapshot, service: Service, spec: ServiceSpec, target: ServiceRevision | None
 ) -> ServiceRevision | None:
     """A stored revision with the same task spec, or None. Reusing it lets its tasks stay if they still run."""
@@ -113,7 +115,7 @@ def _revision_like(
     return _newest(each for each in snapshot.revisions.of_service(service.id) if each.spec.task == spec.task)
 
 
-def _rolled_back(snapshot: Snapshot, service: Service, back: ServiceRevision) -> list[int]:
+def _rolled_back_numbers(snapshot: Snapshot, service: Service, back: ServiceRevision) -> list[int]:
     """The new `Service.rolled_back_revisions`, which further rollbacks skip, once the service returns to `back`.
 
     These are the numbers of the successful revisions after `back`, and those that were in the list already. If `back`

@@ -23,7 +23,7 @@ from orchestrator.core.queries.pods import main_of, sidecars_of
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.roles import always_stops_first
 from orchestrator.core.queries.task_networks import is_ingress
-from orchestrator.core.services.clients import clients_at
+from orchestrator.core.services.clients import clients_using_ports
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.volumes.anonymous import written_path
@@ -45,19 +45,19 @@ def has_safe_updates(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
 
 def has_safe_defaults(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
     """Whether the swarm's defaults apply to the service's failure action and update order, if it leaves them unset."""
-    return has_safe_updates(snapshot, spec) and not _is_one_off(snapshot, spec)
+    return has_safe_updates(snapshot, spec) and not _may_be_used_as_job(snapshot, spec)
 
 
-def _is_plain(spec: types.ServiceSpec) -> bool:
+def _has_no_stack_or_route(spec: types.ServiceSpec) -> bool:
     return not spec.routes and STACK_LABEL not in spec.labels
 
 
-def _is_one_off(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
+def _may_be_used_as_job(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
     """Whether a service outside a stack may be used as a job: it may exit for good, and has no route or port.
 
     A rollback would run its previous command again."""
     may_finish = spec.task.restart.condition in (types.RESTART_CONDITION_NONE, types.RESTART_CONDITION_ON_FAILURE)
-    if not may_finish or not _is_plain(spec) or spec.ports:
+    if not may_finish or not _has_no_stack_or_route(spec) or spec.ports:
         return False
     stored = snapshot.services.by_name(spec.name)
     return stored is None or not any(task.status.open_ports for task in snapshot.tasks.of_service(stored.id))
@@ -83,9 +83,9 @@ def default_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrd
         return types.UPDATE_ORDER_UNSPECIFIED
     if spec.update.order:
         return spec.update.order  # the user knows whether two tasks may run at once, also in a rollback
-    if not why_not_twice(snapshot, service) and serves_requests(snapshot, service):
+    if not why_tasks_cannot_overlap(snapshot, service) and serves_requests(snapshot, service):
         return types.UPDATE_ORDER_START_FIRST
-    return types.UPDATE_ORDER_UNSPECIFIED if _is_plain(spec) else types.UPDATE_ORDER_STOP_FIRST
+    return types.UPDATE_ORDER_UNSPECIFIED if _has_no_stack_or_route(spec) else types.UPDATE_ORDER_STOP_FIRST
 
 
 def effective_update(snapshot: Snapshot, service: types.Service) -> types.UpdateConfig:
@@ -120,7 +120,7 @@ def client_ports(task: types.Task) -> set[int]:
     return {port for port in task.status.open_ports if port in DATABASE_PORTS or port not in METRICS_PORTS}
 
 
-def has_loose_sidecar(snapshot: Snapshot, service: types.Service) -> bool:
+def has_sidecar_outside_pod(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the service has a sidecar outside a pod.
 
     That sidecar joins a new task only after the old one has exited. The open ports may be its own."""
@@ -131,10 +131,10 @@ def has_loose_sidecar(snapshot: Snapshot, service: types.Service) -> bool:
 def must_stop_first(sidecar: types.Service) -> bool:
     """Whether this sidecar forces its pod to stop the old task first, whatever the order of the main service."""
     is_allowed = sidecar.spec.update.order == types.UPDATE_ORDER_START_FIRST
-    return is_singleton(sidecar.spec) or (not is_allowed and any(_single_uses(sidecar.spec.task)))
+    return is_singleton(sidecar.spec) or (not is_allowed and any(_exclusive_uses(sidecar.spec.task)))
 
 
-def _single_uses(task: types.TaskSpec) -> Iterator[str]:
+def _exclusive_uses(task: types.TaskSpec) -> Iterator[str]:
     yield from (f"writes to {mount.source}" for mount in shared_mounts(task.container.mounts))
     kinds_of_resources = (each.kind for each in (*task.reservations.generic, *task.reservations.shared))
     if task.container.devices or any(map(device_kind, kinds_of_resources)):
@@ -143,7 +143,7 @@ def _single_uses(task: types.TaskSpec) -> Iterator[str]:
         yield "has access to its host"
 
 
-def why_not_twice(snapshot: Snapshot, service: types.Service) -> str:
+def why_tasks_cannot_overlap(snapshot: Snapshot, service: types.Service) -> str:
     """Why an old and a new task should not run together. Empty if they may."""
     return next(_conflicts(snapshot, service), "")
 
@@ -154,14 +154,14 @@ def _conflicts(snapshot: Snapshot, service: types.Service) -> Iterator[str]:
         yield "it is a singleton"
     old = snapshot.revisions.get((serving_task(snapshot, service) or types.Task()).revision_id)
     for task in (spec.task, *([old.spec.task] if old else [])):
-        yield from (f"it {use}" for use in _single_uses(task))
+        yield from (f"it {use}" for use in _exclusive_uses(task))
         if any(each.network in PREDEFINED_NETWORKS for each in task.networks):
             yield "it has no network of its own"
     for sidecar in sidecars_of(snapshot, service.id):
         if is_singleton(sidecar.spec):
             yield f"its sidecar {sidecar.spec.name} is a singleton"
-        yield from (f"its sidecar {sidecar.spec.name} {use}" for use in _single_uses(sidecar.spec.task))
-    if has_loose_sidecar(snapshot, service):
+        yield from (f"its sidecar {sidecar.spec.name} {use}" for use in _exclusive_uses(sidecar.spec.task))
+    if has_sidecar_outside_pod(snapshot, service):
         yield "another service uses its network"
     if not all(map(is_ingress, spec.ports)):
         yield "it uses a host port"
@@ -181,19 +181,19 @@ def serves_requests(snapshot: Snapshot, service: types.Service) -> bool:
 
 def clients_of(snapshot: Snapshot, service: types.Service) -> Iterator[types.Service]:
     """The services of the same stack that depend on this one, or name one of its open ports in their settings."""
-    return clients_at(snapshot, service, open_ports(snapshot, service))
+    return clients_using_ports(snapshot, service, open_ports(snapshot, service))
 
 
 def follows_rollback_settings(service: Service) -> bool:
     return service.update_status.state in (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_PAUSED)
 
 
-def config_of(service: Service) -> UpdateConfig:
+def active_update_config(service: Service) -> UpdateConfig:
     """The service's rollback settings during a rollback, and otherwise its update settings."""
     return service.spec.rollback if follows_rollback_settings(service) else service.spec.update
 
 
-def to_set_parallelism(snapshot: Snapshot, service: Service, count: int) -> str:
+def parallelism_advice(snapshot: Snapshot, service: Service, count: int) -> str:
     """Advice with the command that sets only the parallelism of the current update or rollback.
 
     The command has `--detach`, because replicas are missing and it would wait for them."""
@@ -215,14 +215,14 @@ def monitor_period(config: UpdateConfig) -> float:
     return seconds_of(config.monitor) if config.HasField("monitor") else DEFAULT_MONITOR
 
 
-def is_hurrying(service: Service) -> bool:
+def is_urgent_rollback(service: Service) -> bool:
     """Whether a rollback is under way while most requests fail."""
     return service.update_status.hurries and service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED
 
 
-def awaited_period(service: Service) -> float:
+def seconds_before_replacing(service: Service) -> float:
     """For how many seconds a new task must run before it replaces the old one."""
-    return 0.0 if is_hurrying(service) else monitor_period(config_of(service))
+    return 0.0 if is_urgent_rollback(service) else monitor_period(active_update_config(service))
 
 
 def slots_at_once(service: Service, slots: int) -> int:
@@ -230,8 +230,8 @@ def slots_at_once(service: Service, slots: int) -> int:
 
     While most requests fail, a rollback takes several slots, unless the user has chosen a number. It does not take all,
     because their old tasks may still run."""
-    config = config_of(service)
-    may_widen = is_hurrying(service) and not config.parallelism and not service.spec.ordered
+    config = active_update_config(service)
+    may_widen = is_urgent_rollback(service) and not config.parallelism and not service.spec.ordered
     return max(parallelism(config, slots), max(HURRIED_SLOTS, slots // HURRIED_SLOTS) if may_widen else 1)
 
 

@@ -52,7 +52,7 @@ class DataSettings:
             new.expected.has_no_timeout = True
         elif self._has_data and ready and (new.desired_state == types.TASK_STATE_READY or not is_live(ready)):
             new.expected.least_timeout = 2 * ready.status.start_seconds
-        earlier = _spec_of(snapshot, ready) if ready else databases.renamed_from(snapshot, spec)
+        earlier = _spec_of(snapshot, ready) if ready else databases.spec_before_rename(snapshot, spec)
         if earlier and databases.is_other_version(earlier, spec):
             self._protect(new, role, ready, slot[slot.index(ready) + 1 :] if ready else slot)
         return new
@@ -85,7 +85,7 @@ def _history(service: types.Service, new: types.Task, slot: Sequence[types.Task]
     retried = {
         task.id for task in slot if task.revision_id == new.revision_id and seconds_of(task.meta.created_at) >= began
     }
-    return [task for task in slot if task.id in retried or not databases.was_outlasted(task, slot)]
+    return [task for task in slot if task.id in retried or not databases.was_outlived_by_older_task(task, slot)]
 
 
 def _shares_volume(snapshot: Snapshot, service: types.Service) -> bool:

@@ -26,26 +26,26 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.core.queries.closed_ports import has_closed_port
-from orchestrator.core.queries.restarts import exited_by_itself, failures_up_to, restart_at, running_seconds
+from orchestrator.core.queries.restarts import exited_by_itself, failures_in_a_row, restart_at, running_seconds
 from orchestrator.core.queries.servers import is_server
 from orchestrator.core.queries.update_status import is_paused, is_rollback
 from orchestrator.core.services.databases import has_opened_data, may_convert_data, may_have_written
 from orchestrator.core.services.revisions import KEPT_REVISIONS
-from orchestrator.core.services.update_defaults import config_of, monitor_period
+from orchestrator.core.services.update_defaults import active_update_config, monitor_period
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_ended, is_serving, is_unready, is_wanted
 from orchestrator.core.store.task_table import slot_key
 
 MAX_FAILURES_IN_A_ROW = 5  # a change has failed if this many tasks of one slot exit in a row, which takes at least 7 s
 MAX_RETRIES = 20  # after passing failures; the history of a slot may be too short to show when they began
-_PASSING = (types.TASK_CAUSE_HOST_RESTARTED, types.TASK_CAUSE_IMAGE_UNDELIVERED)
+_TRANSIENT_CAUSES = (types.TASK_CAUSE_HOST_RESTARTED, types.TASK_CAUSE_IMAGE_UNDELIVERED)
 
 # ------------------------------------------------------------------------------------------------------ has it failed?
 
 
 def failed_task(service: types.Service, slot: Sequence[types.Task], now: float) -> types.Task | None:
     """The task of this slot that makes the service's current update or rollback fail. None if there is none."""
-    began, monitor = seconds_of(service.update_status.started_at), monitor_period(config_of(service))
+    began, monitor = seconds_of(service.update_status.started_at), monitor_period(active_update_config(service))
     for task in reversed(slot):
         if task.revision_id != service.revision_id or seconds_of(task.meta.created_at) < began:
             continue
@@ -93,7 +93,7 @@ def _is_meant_to_end(service: types.Service, task: types.Task, slot: Sequence[ty
 def is_retried(service: types.Service, task: types.Task, slot: Sequence[types.Task]) -> bool:
     """Whether an exited task had a transient failure, and is retried without failing the update."""
     spec, cause = service.spec, cause_of(task.status)
-    if cause not in _PASSING and not (cause == types.TASK_CAUSE_STEP_FAILED and spec.retries_steps):
+    if cause not in _TRANSIENT_CAUSES and not (cause == types.TASK_CAUSE_STEP_FAILED and spec.retries_steps):
         return False
     since = seconds_of(service.update_status.started_at)
     attempts = (seconds_of(each.meta.created_at) for each in slot if each.revision_id == task.revision_id)
@@ -110,7 +110,7 @@ def unready_until(service: types.Service, task: types.Task) -> float:
 
 def update_failure(service: types.Service, failed: Sequence[types.Task], slots: int) -> str:
     """Says why the update has failed. Empty if it continues. `failed` has one task for each failed slot."""
-    config = config_of(service)
+    config = active_update_config(service)
     is_tolerated = not failed or len(failed) / max(1, slots) <= config.max_failure_ratio
     if is_tolerated or config.failure_action == types.FAILURE_ACTION_CONTINUE:
         return ""
@@ -134,11 +134,11 @@ def start_failure(
     failed = [
         task
         for task in pending
-        if exited_by_itself(task) and failures_up_to(task) >= MAX_FAILURES_IN_A_ROW
+        if exited_by_itself(task) and failures_in_a_row(task) >= MAX_FAILURES_IN_A_ROW
         if not is_retried(service, task, snapshot.tasks.in_slot(service.id, slot_key(task)))
     ]
     if failed:
-        rest = f"{failures_up_to(failed[0])} times in a row; the swarm keeps restarting it"
+        rest = f"{failures_in_a_row(failed[0])} times in a row; the swarm keeps restarting it"
     elif ended:
         failed = list(ended)
         revision = snapshot.revisions.get(failed[0].revision_id) or service
@@ -162,7 +162,7 @@ def _why_not_restarted(task: types.Task, policy: types.RestartPolicy) -> str:
     return f"it has used up its {attempts}"
 
 
-def is_held_back(snapshot: Snapshot, service: types.Service) -> bool:
+def is_stuck_in_paused_update(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the update is paused, and some tasks are still old or do not work.
 
     Restarts can complete a paused update, and the result is then False."""
@@ -178,7 +178,7 @@ def _works(service: types.Service, task: types.Task) -> bool:
 
 def has_crashed(task: types.Task) -> bool:
     """Whether the task has failed, and the cause is neither a restart of its host nor an undelivered image."""
-    return task.status.state == types.TASK_STATE_FAILED and cause_of(task.status) not in _PASSING
+    return task.status.state == types.TASK_STATE_FAILED and cause_of(task.status) not in _TRANSIENT_CAUSES
 
 
 def _name(task: types.Task) -> str:
@@ -188,12 +188,12 @@ def _name(task: types.Task) -> str:
 # ------------------------------------------------------------------------------------------------------ has it served?
 
 
-def last_served(snapshot: Snapshot, service: types.Service) -> str:
+def last_served_revision_id(snapshot: Snapshot, service: types.Service) -> str:
     """The id of the current revision if it has run successfully, else of the previous one. Empty if there is none."""
     return service.revision_id if _has_served(snapshot, service) else service.previous_revision_id
 
 
-def with_served(snapshot: Snapshot, service: types.Service, revision_id: str) -> Sequence[int]:
+def served_revisions_with(snapshot: Snapshot, service: types.Service, revision_id: str) -> Sequence[int]:
     """Returns `Service.served_revisions` with this revision added."""
     revision = snapshot.revisions.get(revision_id)
     if revision is None:
@@ -201,14 +201,18 @@ def with_served(snapshot: Snapshot, service: types.Service, revision_id: str) ->
     return sorted({*service.served_revisions, revision.number})[-KEPT_REVISIONS:]
 
 
-def outcomes(snapshot: Snapshot, service: types.Service) -> dict[str, bool]:
+def served_by_revision(snapshot: Snapshot, service: types.Service) -> dict[str, bool]:
     """Whether each revision has run successfully, by its id.
 
     It leaves out the canary, and the revisions before the first known success. A revision whose update has paused is no
     success, even if a later rollback must return to it for the sake of its data."""
     has_begun = any(map(has_run, snapshot.tasks.of_service(service.id)))
-    last = service.previous_revision_id if is_held_back(snapshot, service) else last_served(snapshot, service)
-    served = with_served(snapshot, service, last if has_begun else "")
+    last = (
+        service.previous_revision_id
+        if is_stuck_in_paused_update(snapshot, service)
+        else last_served_revision_id(snapshot, service)
+    )
+    served = served_revisions_with(snapshot, service, last if has_begun else "")
     return {
         revision.id: revision.number in served
         for revision in snapshot.revisions.of_service(service.id)
@@ -226,12 +230,16 @@ def crashing_release(snapshot: Snapshot, service: types.Service) -> Release | No
 
 
 def _has_served(snapshot: Snapshot, service: types.Service) -> bool:
-    if may_convert_data(snapshot, service) and has_opened_data(snapshot, service) and not _only_adds(snapshot, service):
+    if (
+        may_convert_data(snapshot, service)
+        and has_opened_data(snapshot, service)
+        and not _has_only_added_files(snapshot, service)
+    ):
         return True  # so that no earlier version gets its data by accident
     return crashing_release(snapshot, service) is None and _has_taken_over(snapshot, service)
 
 
-def _only_adds(snapshot: Snapshot, service: types.Service) -> bool:
+def _has_only_added_files(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the tasks of the current revision have only added files."""
     own = (task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id)
     return all(task.status.has_only_added for task in own if may_have_written(task))
@@ -241,7 +249,7 @@ def _has_taken_over(snapshot: Snapshot, service: types.Service) -> bool:
     status, tasks = service.update_status, list(snapshot.tasks.of_service(service.id))
     if status.state in (types.UPDATE_STATE_ROLLBACK_STARTED, types.UPDATE_STATE_ROLLBACK_COMPLETED):
         return True
-    if is_rollback(service) and service.previous_revision_id and is_held_back(snapshot, service):
+    if is_rollback(service) and service.previous_revision_id and is_stuck_in_paused_update(snapshot, service):
         return False  # the rollback has failed, however well its revision once served
     ignores_failures = service.spec.update.failure_action == types.FAILURE_ACTION_CONTINUE
     if status.state == types.UPDATE_STATE_COMPLETED and not ignores_failures:

@@ -88,7 +88,7 @@ def records_of(changes: Sequence[ObjectChange], entry: Command) -> Iterator[Audi
         yield record
 
 
-def with_name(snapshot: Snapshot, record: AuditRecord) -> AuditRecord:
+def with_target_name(snapshot: Snapshot, record: AuditRecord) -> AuditRecord:
     """The record with the object's name as its target, if the target is an id.
 
     Clients send ids, but users search the log by name."""
@@ -109,25 +109,25 @@ def _describe(change: ObjectChange, level: int) -> tuple[str, str, str] | None:
     old: Any = change.old
     new: Any = change.new
     if kind is kinds.RELEASE:
-        return _of_release(new) if old is None else None
+        return _describe_release(new) if old is None else None
     noun = "swarm" if kind is kinds.CLUSTER else kind.name.replace("_", "-")
     name = _name(kind, old, new)
     if new is None or getattr(new, "removing", False):
         return f"{noun} remove", name, ""
     if kind is kinds.STACK:
-        return _of_stack(old or stacks.Stack(), new) if level >= STACK_SETTINGS else None
+        return _describe_stack(old or stacks.Stack(), new) if level >= STACK_SETTINGS else None
     if old is None:
         is_version = kind.versioned and new.number > 1
         return (f"{noun} update", name, f"version {new.number}") if is_version else (f"{noun} create", name, "")
     fields = [path for path in _changed_fields(old, new) if not path.startswith(("meta.", "previous_spec"))]
     settings = [path.removeprefix("spec.") for path in fields if path.startswith("spec.")]
     if kind is kinds.SERVICE and level >= SERVICE_VERBS:
-        verb, settings = _of_service(old, new, settings or fields)
+        verb, settings = _service_verb_and_fields(old, new, settings or fields)
         return f"service {verb}", name, some_of(settings, MAX_FIELDS)
     return f"{noun} update", name, some_of(settings or fields, MAX_FIELDS)
 
 
-def _of_service(old: Service, new: Service, fields: list[str]) -> tuple[str, list[str]]:
+def _service_verb_and_fields(old: Service, new: Service, fields: list[str]) -> tuple[str, list[str]]:
     """The verb of the command that makes this change, and the changed fields that the audit record names."""
     if old.spec == new.spec and old.stopped != new.stopped:
         return "stop" if new.stopped else "start", []
@@ -140,14 +140,14 @@ def _of_service(old: Service, new: Service, fields: list[str]) -> tuple[str, lis
     return "rollback" if new.update_status.state == UPDATE_STATE_ROLLBACK_STARTED else "update", fields
 
 
-def _of_stack(old: stacks.Stack, new: stacks.Stack) -> tuple[str, str, str] | None:
+def _describe_stack(old: stacks.Stack, new: stacks.Stack) -> tuple[str, str, str] | None:
     """The action, target and detail for a changed stack, or None. It covers only the settings that no release describes."""
     settings = {"x-release": old.policy != new.policy, "scheduled rehearsal": old.scheduled != new.scheduled}
     changed = [name for name, differs in settings.items() if differs]
     return ("stack update", new.spec.name, ", ".join(changed)) if changed else None
 
 
-def _of_release(release: stacks.Release) -> tuple[str, str, str] | None:
+def _describe_release(release: stacks.Release) -> tuple[str, str, str] | None:
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return None
     if release.HasField("rehearsal"):

@@ -14,7 +14,7 @@ from swarm.v1.types_pb2 import Task, TaskState, TaskStatus
 
 from orchestrator.core.store import kinds
 from orchestrator.core.store.collector import acyclic
-from orchestrator.core.store.encoding import unwrap_key, wrap, wrap_key, wrapped
+from orchestrator.core.store.encoding import unwrap_key, unwrap_without_copy, wrap, wrap_key
 from orchestrator.core.store.kinds import Key, Kind, key_of
 from orchestrator.core.store.levels import NewerVersion
 from orchestrator.core.store.objects import StoreObject, copy_of
@@ -98,9 +98,9 @@ def from_action(action: store_pb2.Action) -> Change:
     Raises NewerVersion if this program does not know the kind of action."""
     match action.WhichOneof("action"):
         case "create":
-            return Create(wrapped(action.create))
+            return Create(unwrap_without_copy(action.create))
         case "update":
-            return Update(wrapped(action.update))
+            return Update(unwrap_without_copy(action.update))
         case "remove":
             kind, id_ = unwrap_key(action.remove.key)
             return Remove(kind, id_, action.remove.version)

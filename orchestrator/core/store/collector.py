@@ -74,7 +74,7 @@ class WriteCounter:
 
 
 @contextlib.contextmanager
-def paused() -> Iterator[None]:
+def gc_paused() -> Iterator[None]:
     """Disables the collector while a restore creates many objects, which halves the time of the restore.
 
     Then freezes the new objects. Otherwise the next collection would block every thread for half a second."""

@@ -24,7 +24,7 @@ def wrap(obj: StoreObject, stored: store_pb2.StoredObject | None = None) -> stor
     return stored
 
 
-def wrapped(stored: store_pb2.StoredObject) -> StoreObject:
+def unwrap_without_copy(stored: store_pb2.StoredObject) -> StoreObject:
     """The object in `stored`, without a copy. Copy it before you keep it: it may keep the whole message in memory.
 
     Raises NewerVersion if this program does not know the kind."""
@@ -42,7 +42,7 @@ def wrapped(stored: store_pb2.StoredObject) -> StoreObject:
 
 def unwrap(stored: store_pb2.StoredObject) -> StoreObject:
     """A copy of the object in `stored`. Raises NewerVersion if this program does not know the kind."""
-    return copy_of(wrapped(stored))
+    return copy_of(unwrap_without_copy(stored))
 
 
 def wrap_key(key: Key) -> store_pb2.ObjectKey:

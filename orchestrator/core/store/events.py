@@ -23,7 +23,7 @@ from orchestrator.core.store.tables import node_name
 def events_of(changes: Iterable[ObjectChange], snapshot: Snapshot) -> Iterator[types.Event]:
     """The events for `changes`. `snapshot` is the state after them."""
     for change in changes:
-        describe = _DESCRIBED.get(change.kind, _of_object)
+        describe = _DESCRIBED.get(change.kind, _object_events)
         for action, attributes in describe(change.old, change.new, snapshot):
             event = types.Event(type=change.kind.name, action=action, id=change.id)
             event.attributes.update(attributes)  # faster than in the constructor
@@ -33,7 +33,7 @@ def events_of(changes: Iterable[ObjectChange], snapshot: Snapshot) -> Iterator[t
 type Described = Iterator[tuple[str, dict[str, str]]]  # actions, each with its attributes
 
 
-def _of_object(old: Any, new: Any, snapshot: Snapshot) -> Described:
+def _object_events(old: Any, new: Any, snapshot: Snapshot) -> Described:
     """Describes the kinds that have no function of their own."""
     attributes = {"name": (new or old).spec.name}
     if new is None:
@@ -44,31 +44,31 @@ def _of_object(old: Any, new: Any, snapshot: Snapshot) -> Described:
         yield "update", attributes
 
 
-def _nothing(old: Any, new: Any, snapshot: Snapshot) -> Described:
+def _no_events(old: Any, new: Any, snapshot: Snapshot) -> Described:
     return iter(())
 
 
-def _of_cluster(old: types.Cluster | None, new: types.Cluster | None, snapshot: Snapshot) -> Described:
+def _cluster_events(old: types.Cluster | None, new: types.Cluster | None, snapshot: Snapshot) -> Described:
     if old is None or new is None or not (old.HasField("mesh") and new.HasField("mesh")):
         return
     if new.mesh.step != old.mesh.step and phase_of(new.mesh.step) is MeshPhase.STEADY:
         yield "rotate-keys", {"name": new.spec.name}
 
 
-def _of_image(old: types.Image | None, new: types.Image | None, snapshot: Snapshot) -> Described:
+def _image_events(old: types.Image | None, new: types.Image | None, snapshot: Snapshot) -> Described:
     before, after = ({each.name for each in image.names} if image else set() for image in (old, new))
     yield from (("untag", {"name": name}) for name in sorted(before - after))
     yield from (("tag", {"name": name}) for name in sorted(after - before))
 
 
-def _of_release(old: Release | None, new: Release | None, snapshot: Snapshot) -> Described:
+def _release_events(old: Release | None, new: Release | None, snapshot: Snapshot) -> Described:
     if new is not None and not new.HasField("rehearsal") and (old is None or old.state != new.state):
-        state = _word(ReleaseState, new.state).replace("_", " ")
+        state = _enum_word(ReleaseState, new.state).replace("_", " ")
         attributes = {"name": f"{new.stack}.{new.number}", "stack": new.stack, "state": state}
         yield "create" if old is None else "update", attributes
 
 
-def _of_node(old: types.Node | None, new: types.Node | None, snapshot: Snapshot) -> Described:
+def _node_events(old: types.Node | None, new: types.Node | None, snapshot: Snapshot) -> Described:
     node = new or old
     assert node is not None
     attributes = {"name": node_name(node)}
@@ -97,13 +97,13 @@ def leader_event(snapshot: Snapshot, node_id: str, term: int) -> types.Event:
 
 def _node_fields(node: types.Node) -> dict[str, str]:
     return {
-        "state": _word(types.NodeState, node.status.state or types.NODE_STATE_UNKNOWN),
-        "availability": _word(types.Availability, node.spec.availability or types.AVAILABILITY_ACTIVE),
-        "role": _word(types.NodeRole, node.role),
+        "state": _enum_word(types.NodeState, node.status.state or types.NODE_STATE_UNKNOWN),
+        "availability": _enum_word(types.Availability, node.spec.availability or types.AVAILABILITY_ACTIVE),
+        "role": _enum_word(types.NodeRole, node.role),
     }
 
 
-def _of_service(old: types.Service | None, new: types.Service | None, snapshot: Snapshot) -> Described:
+def _service_events(old: types.Service | None, new: types.Service | None, snapshot: Snapshot) -> Described:
     """Yields the event for a change of a service.
 
     The event `remove` comes as soon as the removal is requested. Its tasks stop a little later."""
@@ -126,16 +126,16 @@ def _of_service(old: types.Service | None, new: types.Service | None, snapshot: 
 def _service_fields(service: types.Service) -> dict[str, str]:
     fields = {
         "image": service.spec.task.container.image,
-        "updatestate": _word(types.UpdateState, service.update_status.state).replace("_", " "),
+        "updatestate": _enum_word(types.UpdateState, service.update_status.state).replace("_", " "),
         "stopped": str(service.stopped).lower(),
-        "canary": _canary(service.canary),
+        "canary": _describe_canary(service.canary),
     }
     if mode_name(service.spec) == "replicated":
         fields["replicas"] = str(current_replicas(service))
     return fields
 
 
-def _canary(canary: types.Canary) -> str:
+def _describe_canary(canary: types.Canary) -> str:
     """Describes a canary, for example `revision 4 x2` or `none`."""
     if not canary.tasks:
         return "none"
@@ -143,7 +143,7 @@ def _canary(canary: types.Canary) -> str:
     return f"revision {canary.revision} x{canary.tasks}{' paused' if canary.failure else share}"
 
 
-def _of_task(old: types.Task | None, new: types.Task | None, snapshot: Snapshot) -> Described:
+def _task_events(old: types.Task | None, new: types.Task | None, snapshot: Snapshot) -> Described:
     if new is None:
         return
     before = types.TaskStatus() if old is None else old.status
@@ -191,7 +191,7 @@ def _differences(old: Mapping[str, str], new: Mapping[str, str]) -> dict[str, st
     return found
 
 
-def _word(enum: Any, value: int) -> str:
+def _enum_word(enum: Any, value: int) -> str:
     """An enum's value as a word: `NODE_STATE_DOWN` gives `down`.
 
     Empty for a value that is unset, or that a newer version wrote."""
@@ -201,15 +201,15 @@ def _word(enum: Any, value: int) -> str:
 
 
 _DESCRIBED: Mapping[Kind[Any], Callable[[Any, Any, Snapshot], Described]] = {
-    kinds.CLUSTER: _of_cluster,
-    kinds.REVISION: _nothing,  # its service's event covers it
-    kinds.SERVICE_LOGINS: _nothing,
-    kinds.RELEASE: _of_release,
-    kinds.RELEASE_FILE: _nothing,
-    kinds.VERIFIED_IMAGE: _nothing,
-    kinds.CREDENTIAL: _nothing,
-    kinds.IMAGE: _of_image,
-    kinds.NODE: _of_node,
-    kinds.SERVICE: _of_service,
-    kinds.TASK: _of_task,
+    kinds.CLUSTER: _cluster_events,
+    kinds.REVISION: _no_events,  # its service's event covers it
+    kinds.SERVICE_LOGINS: _no_events,
+    kinds.RELEASE: _release_events,
+    kinds.RELEASE_FILE: _no_events,
+    kinds.VERIFIED_IMAGE: _no_events,
+    kinds.CREDENTIAL: _no_events,
+    kinds.IMAGE: _image_events,
+    kinds.NODE: _node_events,
+    kinds.SERVICE: _service_events,
+    kinds.TASK: _task_events,
 }

@@ -216,7 +216,7 @@ def named_by(task: types.TaskSpec) -> Iterator[Key]:
     return ((kind, reference.id) for kind, reference in references(task))
 
 
-def used_by(spec: types.ServiceSpec) -> Iterator[Key]:
+def keys_used_by(spec: types.ServiceSpec) -> Iterator[Key]:
     """The keys of all objects that a stored service spec refers to: those of its tasks, and the secrets of its routes."""
     yield from named_by(spec.task)
     yield from ((SECRET, secret.id) for secret in route_secrets(spec.routes))

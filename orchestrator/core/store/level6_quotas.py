@@ -33,7 +33,7 @@ def check_level6_quotas(before: Snapshot, after: Snapshot, changes: Iterable[Cha
     growths: dict[str, Counter[str]] = {}
     for id_ in sorted({id_ for kind, id_ in map(key_of_change, changes) if kind is kinds.SERVICE}):
         old, new = before.services.get(id_), after.services.get(id_)
-        if new is None or (team := after.teams.owner_of(new.spec.name)) is None or _goes_back(old, new):
+        if new is None or (team := after.teams.owner_of(new.spec.name)) is None or _is_automatic_rollback(old, new):
             continue
         growth = _usage(after, new)
         growth.subtract(_usage(before, old) if old else ())
@@ -49,7 +49,7 @@ def check_level6_quotas(before: Snapshot, after: Snapshot, changes: Iterable[Cha
                 raise FailedPrecondition(f"the services of team {spec.name} would exceed its quota; use less")
 
 
-def _goes_back(old: types.Service | None, new: types.Service) -> bool:
+def _is_automatic_rollback(old: types.Service | None, new: types.Service) -> bool:
     status = new.update_status
     is_requested = bool(new.previous_revision_id) or status.message.partition(":")[0].endswith(" on request")
     return old is not None and old.revision_id != new.revision_id and status.state in _ROLLBACKS and not is_requested

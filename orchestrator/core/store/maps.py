@@ -1,4 +1,4 @@
-"""The maps inside tables. A map never changes: `opened` returns a draft of the next one, and `closed` completes it.
+"""The maps inside tables. A map never changes: `open_draft` returns a draft of the next one, and `finish_draft` completes it.
 
 A small map is a dict, and its draft is a copy. A large map is a hash trie of `rpds`, which shares its unchanged parts with the
 previous version. Most maps are small even in a large swarm, and a dict is many times faster to read and to iterate.
@@ -37,7 +37,7 @@ class TrieDraft[K, V]:
         self._trie = self._trie.discard(key)
 
     def finish(self) -> HashTrieMap[K, V]:
-        return _updated(self._trie, self._written)
+        return _with_entries(self._trie, self._written)
 
 
 class Filtered[K, V](Mapping[K, V]):
@@ -65,16 +65,16 @@ type Draft[K, V] = dict[K, V] | TrieDraft[K, V]
 EMPTY: Mapping[Any, Any] = {}
 
 
-def opened[K, V](entries: Mapping[K, V]) -> Draft[K, V]:
+def open_draft[K, V](entries: Mapping[K, V]) -> Draft[K, V]:
     """A draft with the same entries. Changing it does not change `entries`."""
     return entries.copy() if isinstance(entries, dict) else TrieDraft(HashTrieMap.convert(entries))
 
 
-def closed[K, V](draft: Draft[K, V]) -> Mapping[K, V]:
+def finish_draft[K, V](draft: Draft[K, V]) -> Mapping[K, V]:
     """The map with the draft's entries. The caller must not change the draft afterwards."""
     if isinstance(draft, TrieDraft):
         return draft.finish()
-    return draft if len(draft) <= LARGEST_DICT else _updated(HashTrieMap(), draft)
+    return draft if len(draft) <= LARGEST_DICT else _with_entries(HashTrieMap(), draft)
 
 
 def interruptible[V](items: Iterable[V]) -> Iterator[V]:
@@ -82,7 +82,7 @@ def interruptible[V](items: Iterable[V]) -> Iterator[V]:
     return (item for item in items)
 
 
-def _updated[K, V](trie: HashTrieMap[K, V], entries: dict[K, V]) -> HashTrieMap[K, V]:
+def _with_entries[K, V](trie: HashTrieMap[K, V], entries: dict[K, V]) -> HashTrieMap[K, V]:
     for batch in batched(entries.items(), _BATCH, strict=False):
         trie = trie.update(dict(batch))
     return trie

@@ -45,7 +45,7 @@ def dump(
     `events` come from `EventHistory.after`, and `audit` comes from `AuditLog.all`."""
     level = levels.stored_level(snapshot.cluster)  # the release that the swarm came from must be able to read it
     frame, size, objects = SnapshotFrame(schema=level), 0, 0
-    for obj in _ordered(snapshot):
+    for obj in _objects_in_order(snapshot):
         stored = wrap(obj)
         if size and size + stored.ByteSize() > FRAME_BYTES:
             yield _frame_bytes(frame)
@@ -100,7 +100,7 @@ def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[AppliedReq
     raise InternalError(f"the snapshot at index {index} is damaged: it ends early")
 
 
-def _ordered(snapshot: Snapshot) -> Iterator[StoreObject]:
+def _objects_in_order(snapshot: Snapshot) -> Iterator[StoreObject]:
     for kind in KINDS.values():
         table = snapshot.table(kind)
         yield from (table[id_] for id_ in _sorted(table.ids()))

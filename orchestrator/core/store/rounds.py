@@ -11,7 +11,7 @@ from orchestrator.core.store.snapshot import Snapshot
 from orchestrator.core.store.store import Store
 
 
-async def until_any(store: Store, watched: Sequence[Kind[Any]], needs_work: Callable[[Any], object]) -> None:
+async def wait_for_work(store: Store, watched: Sequence[Kind[Any]], needs_work: Callable[[Any], object]) -> None:
     """Returns as soon as an object of the `watched` kinds needs work."""
     with store.changes(*watched) as watch:
         is_needed = _has_any(store.snapshot(), watched, needs_work)
@@ -46,5 +46,5 @@ class Rounds:
         if self._was_needed:
             await self.pause(self.interval)
         else:
-            await until_any(self.store, self.watched, self.needs_work)
+            await wait_for_work(self.store, self.watched, self.needs_work)
         self._was_needed = _has_any(self.store.snapshot(), self.watched, self.needs_work)

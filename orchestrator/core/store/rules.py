@@ -25,7 +25,7 @@ def allow_all(editor: Editor[Any], old: object, new: object) -> None:
 
 def check_name(editor: Editor[Any], old: object, new: Any) -> None:
     """Raises AlreadyExists if another object of the same kind has this name."""
-    if _others(editor.find("name", new.spec.name), new.id):
+    if _first_other_id(editor.find("name", new.spec.name), new.id):
         raise AlreadyExists(f'{type(new).__name__.lower()} "{new.spec.name}" exists already; choose another name')
 
 
@@ -46,11 +46,11 @@ def check_version(editor: Editor[Any], old: object, new: Any) -> None:
 
 
 def check_cluster(clusters: Editor[Cluster], old: Cluster | None, new: Cluster) -> None:
-    if _others(clusters.find("all", True), new.id):
+    if _first_other_id(clusters.find("all", True), new.id):
         raise AlreadyExists("there is a cluster already")
 
 
-def _others(ids: tuple[str, ...], id_: str) -> str:
+def _first_other_id(ids: tuple[str, ...], id_: str) -> str:
     return next((other for other in ids if other != id_), "")
 
 
@@ -61,7 +61,7 @@ def check_service(services: Editor[Service], old: Service | None, new: Service) 
         if conflict := next(route_conflicts(new.spec, holders, closed_too=True), None):
             raise AlreadyExists(f'service "{new.spec.name}": {conflict}; {conflict.advice}')
     for index, key in ServiceTable.index_keys(new):
-        taken = _others(services.find(index, key), new.id) if index in ("name", "port") else ""
+        taken = _first_other_id(services.find(index, key), new.id) if index in ("name", "port") else ""
         if not taken:
             continue
         if index == "name":
@@ -86,15 +86,15 @@ def check_node(nodes: Editor[Node], old: Node | None, new: Node) -> None:
             node = nodes.get(other)
             if other != new.id and node is not None and node.spec.name == name:
                 raise AlreadyExists(f'node "{name}" exists already ({other}); choose another name')
-    if new.number and _others(nodes.find("number", new.number), new.id):
+    if new.number and _first_other_id(nodes.find("number", new.number), new.id):
         raise Conflict(f"node number {new.number} was given to another node in the meantime; repeat")
 
 
 def check_network(networks: Editor[Network], old: Network | None, new: Network) -> None:
     check_name(networks, old, new)
-    if new.vni and _others(networks.find("vni", new.vni), new.id):
+    if new.vni and _first_other_id(networks.find("vni", new.vni), new.id):
         raise Conflict(f"VNI {new.vni} was given to another network in the meantime; repeat")
-    if new.spec.ingress and _others(networks.find("ingress", True), new.id):
+    if new.spec.ingress and _first_other_id(networks.find("ingress", True), new.id):
         raise AlreadyExists("there is an ingress network already; remove it first")
     subnet = subnet_of(new)
     if subnet is None or (old is not None and subnet_of(old) == subnet):

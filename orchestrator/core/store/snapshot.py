@@ -98,7 +98,7 @@ class Snapshot:
         canary = self.revisions.get(service.canary.revision_id)
         return [service.spec] if canary is None else [service.spec, canary.spec]
 
-    def heard_tasks(self, service_id: str) -> list[Task]:
+    def tasks_except_on_silent_nodes(self, service_id: str) -> list[Task]:
         """The tasks of a service, except those on nodes that are down because their heartbeats stopped.
 
         Tasks on those nodes may not be marked for shutdown yet, but their status may be long outdated."""

@@ -45,7 +45,7 @@ def is_live(task: Task) -> bool:
     return task.status.state < TASK_STATE_COMPLETE and is_wanted(task)
 
 
-def holds_place(task: Task) -> bool:
+def holds_node_resources(task: Task) -> bool:
     """Whether the task holds its reservations and host ports on a node. A stopping task still does."""
     return TASK_STATE_ASSIGNED <= task.status.state < TASK_STATE_COMPLETE
 

@@ -21,7 +21,7 @@ from swarm.v1.store_pb2 import Command, CommandResult
 from orchestrator.core.store import levels, persistence
 from orchestrator.core.store.audit import AuditLog, records_of
 from orchestrator.core.store.changes import from_action
-from orchestrator.core.store.collector import WriteCounter, paused
+from orchestrator.core.store.collector import WriteCounter, gc_paused
 from orchestrator.core.store.encoding import wrap_key
 from orchestrator.core.store.events import events_of
 from orchestrator.core.store.history import EventHistory
@@ -144,7 +144,7 @@ class Store:
 
     def restore(self, index: int, chunks: Iterable[bytes]) -> None:
         """Replaces the whole state. Raises InternalError, and changes nothing, if the snapshot is damaged or too new."""
-        with paused():
+        with gc_paused():
             snapshot, requests, events, audit = persistence.load(index, chunks)
             self.history.replace(events)
             self.audit = AuditLog(audit)

@@ -37,7 +37,7 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.store.maps import EMPTY, Draft, Filtered, closed, interruptible, opened
+from orchestrator.core.store.maps import EMPTY, Draft, Filtered, finish_draft, interruptible, open_draft
 from orchestrator.core.store.objects import StoreObject
 
 type IndexKey = tuple[str, Hashable]  # (name of the index, key in it)
@@ -133,7 +133,7 @@ class Editor[T: StoreObject]:
 
     def __init__(self, table: Table[T]) -> None:
         self._table = table
-        self._objects = opened(table._objects)
+        self._objects = open_draft(table._objects)
         self._index: Draft[IndexKey, tuple[str, ...]] | None = None  # most changes leave the index as it is
 
     def get(self, id_: str) -> T | None:
@@ -160,7 +160,7 @@ class Editor[T: StoreObject]:
         if before == after:
             return
         if self._index is None:
-            self._index = opened(self._table._index)
+            self._index = open_draft(self._table._index)
         index = self._index
         for key in before - after:
             ids = self.find(*key)
@@ -173,8 +173,8 @@ class Editor[T: StoreObject]:
             index[key] = (*self.find(*key), id_)
 
     def finish(self) -> Table[T]:
-        index = self._table._index if self._index is None else closed(self._index)
-        return type(self._table)(closed(self._objects), index)
+        index = self._table._index if self._index is None else finish_draft(self._index)
+        return type(self._table)(finish_draft(self._objects), index)
 
 
 class NodeTable(Table[Node]):
@@ -202,7 +202,7 @@ class NodeTable(Table[Node]):
         """The nodes that report a volume of this name."""
         return self._find("volume", name)
 
-    def with_anonymous(self, service_id: str = "") -> tuple[Node, ...]:
+    def with_anonymous_volumes(self, service_id: str = "") -> tuple[Node, ...]:
         """The nodes that have anonymous volumes of this service.
 
         Without a `service_id`: the nodes that have any anonymous volumes, or that must remove some."""
@@ -216,11 +216,11 @@ class NodeTable(Table[Node]):
         """The nodes that keep the old versions of files that differed when this volume was compared with its copy."""
         return self._find("differing files", name)
 
-    def with_history(self, name: str) -> tuple[Node, ...]:
+    def with_volume_history(self, name: str) -> tuple[Node, ...]:
         """The nodes whose files of this volume name had a primary node, or have replaced other files."""
         return self._find("history", name)
 
-    def ids_not_given(self, name: str) -> tuple[str, ...]:
+    def ids_with_unassigned_volume(self, name: str) -> tuple[str, ...]:
         """The ids of the nodes that report this volume or a copy, although the managers never assigned it to them.
 
         `Node.given` lists the assigned volumes. A node without that field is never returned."""
@@ -586,7 +586,7 @@ class NetworkTable(Table[Network]):
         if obj.spec.ingress:
             keys.append(("ingress", True))
         if subnet := subnet_of(obj):
-            keys += [("subnet", _bits(subnet)), *(("within", each) for each in _supernets(subnet))]
+            keys += [("subnet", _prefix_bits(subnet)), *(("within", each) for each in _supernets(subnet))]
         return keys
 
 
@@ -598,15 +598,19 @@ def subnet_of(network: Network) -> IPv4Network | None:
 
 def overlap_keys(subnet: IPv4Network) -> list[IndexKey]:
     """The index keys that list the networks whose subnets equal this one, lie within it, or contain it."""
-    return [("subnet", _bits(subnet)), ("within", _bits(subnet)), *(("subnet", each) for each in _supernets(subnet))]
+    return [
+        ("subnet", _prefix_bits(subnet)),
+        ("within", _prefix_bits(subnet)),
+        *(("subnet", each) for each in _supernets(subnet)),
+    ]
 
 
-def _bits(subnet: IPv4Network) -> str:
+def _prefix_bits(subnet: IPv4Network) -> str:
     """The subnet's prefix as binary digits. All its addresses begin with them."""
     return f"{int(subnet.network_address):032b}"[: subnet.prefixlen]
 
 
 def _supernets(subnet: IPv4Network) -> list[str]:
     """The prefix, as binary digits, of each larger subnet that contains this one."""
-    bits = _bits(subnet)
+    bits = _prefix_bits(subnet)
     return [bits[:length] for length in range(len(bits))]

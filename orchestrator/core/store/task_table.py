@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import (
     TaskState,
 )
 
-from orchestrator.core.store.maps import EMPTY, LARGEST_DICT, Draft, Filtered, closed, interruptible, opened
+from orchestrator.core.store.maps import EMPTY, LARGEST_DICT, Draft, Filtered, finish_draft, interruptible, open_draft
 from orchestrator.core.store.states import is_confirmed_stopped, is_healthy, is_wanted
 from orchestrator.core.store.tables import Editor, Table, bare_address
 
@@ -41,17 +41,17 @@ def slot_key(task: Task) -> SlotKey:
     return (task.run, place) if task.run else place
 
 
-def _entries(task: Task) -> list[_Entry]:
+def _tally_entries(task: Task) -> list[_Entry]:
     """The counts that the task raises by one. Each is given as the tally's name, its owner and the counted key."""
     status, id_, node_id, revision_id = task.status, task.id, task.node_id, task.revision_id
     state, wanted = status.state, is_wanted(task)
     entries: list[_Entry] = [("revision", revision_id, id_)]
-    entries += _reported(task)
+    entries += _reported_entries(task)
     if node_id:
         entries.append(("node", node_id, id_))
     healthy = state == TASK_STATE_RUNNING and is_healthy(task)
     entries.append(("states", task.service_id, (state, task.desired_state, healthy)))
-    if wanted and state != TASK_STATE_RUNNING and _has_reason(task):
+    if wanted and state != TASK_STATE_RUNNING and _has_problem(task):
         entries.append(("troubled", task.service_id, id_))
     if state < TASK_STATE_ASSIGNED:  # a task of a global service has a node id already, but holds nothing there
         if wanted:
@@ -70,7 +70,7 @@ def _entries(task: Task) -> list[_Entry]:
     return entries
 
 
-def _reported(task: Task) -> Iterator[_Entry]:
+def _reported_entries(task: Task) -> Iterator[_Entry]:
     if task.status.open_ports:
         yield "listening", "", task.revision_id
     if task.status.anonymous_volumes:
@@ -79,12 +79,12 @@ def _reported(task: Task) -> Iterator[_Entry]:
         yield "database ports", task.service_id, port
 
 
-def _has_reason(task: Task) -> bool:
+def _has_problem(task: Task) -> bool:
     status = task.status
     return bool(status.error or task.consecutive_failures or (status.state < TASK_STATE_ASSIGNED and status.message))
 
 
-def _in_order(slots: Mapping[SlotKey, tuple[str, ...]]) -> Iterable[tuple[SlotKey, tuple[str, ...]]]:
+def _sorted_slots(slots: Mapping[SlotKey, tuple[str, ...]]) -> Iterable[tuple[SlotKey, tuple[str, ...]]]:
     """Sorts slots, so that all managers break ties alike. A huge service stays unsorted, because callers often stop early."""
     if len(slots) > LARGEST_DICT or len(set(map(type, slots))) > 1:
         return slots.items()
@@ -116,7 +116,7 @@ class TaskTable(Table[Task]):
 
     def of_service(self, service_id: str) -> Iterator[Task]:
         objects = self._objects
-        return (objects[id_] for _, ids in _in_order(self._by_service.get(service_id, EMPTY)) for id_ in ids)
+        return (objects[id_] for _, ids in _sorted_slots(self._by_service.get(service_id, EMPTY)) for id_ in ids)
 
     def slot_keys(self, service_id: str) -> Iterable[SlotKey]:
         # Slots are usually numbered with few gaps, and a trie finds a key three times as fast as it lists one.
@@ -129,7 +129,7 @@ class TaskTable(Table[Task]):
     ) -> Iterator[tuple[SlotKey, tuple[Task, ...]]]:
         """Each slot of a service (or node, if it is global) with its tasks, oldest first. With `keys`, only these slots."""
         slots, find = self._by_service.get(service_id, EMPTY), self._objects.__getitem__
-        for key, ids in _in_order(slots) if keys is None else ((key, slots.get(key)) for key in keys):
+        for key, ids in _sorted_slots(slots) if keys is None else ((key, slots.get(key)) for key in keys):
             if ids:
                 yield key, tuple(map(find, ids))
 
@@ -152,7 +152,7 @@ class TaskTable(Table[Task]):
         """How many tasks hold resources of the node, by revision id and by whether they are not marked for shutdown."""
         return self._tally("load", node_id)
 
-    def with_claims(self, node_id: str) -> Iterator[Task]:
+    def with_ports_or_generic_resources(self, node_id: str) -> Iterator[Task]:
         """The tasks that hold host ports or generic resources of the node."""
         return self._with_ids(self._tally("claims", node_id))
 
@@ -257,26 +257,26 @@ class TaskTable(Table[Task]):
         return TaskEditor(self)
 
 
-class _Opened(dict[Any, Draft[Any, Any]]):
+class _NestedDraft(dict[Any, Draft[Any, Any]]):
     """The inner maps of a nested map. Each becomes mutable at its first use, because most entries change only a few."""
 
     def __init__(self, nested: _Nested) -> None:
         self._nested = nested
 
     def __missing__(self, key: Hashable) -> Draft[Any, Any]:
-        inner = self[key] = opened(self._nested.get(key, EMPTY))
+        inner = self[key] = open_draft(self._nested.get(key, EMPTY))
         return inner
 
     def finish(self) -> _Nested:
         if not self:
             return self._nested
-        outer = opened(self._nested)
+        outer = open_draft(self._nested)
         for key, draft in self.items():
-            if inner := closed(draft):
+            if inner := finish_draft(draft):
                 outer[key] = inner
             elif key in self._nested:
                 del outer[key]
-        return closed(outer)
+        return finish_draft(outer)
 
 
 class TaskEditor(Editor[Task]):
@@ -284,9 +284,9 @@ class TaskEditor(Editor[Task]):
 
     def __init__(self, table: TaskTable) -> None:
         super().__init__(table)
-        self._by_service = _Opened(table._by_service)
-        self._by_network = _Opened(table._by_network)
-        self._tallies = _Opened(table._tallies)
+        self._by_service = _NestedDraft(table._by_service)
+        self._by_network = _NestedDraft(table._by_network)
+        self._tallies = _NestedDraft(table._tallies)
         self._steps: dict[_Entry, int] = {}  # by how much each count changes
 
     def holder(self, network_id: str, address: str) -> str:
@@ -299,7 +299,7 @@ class TaskEditor(Editor[Task]):
         steps = self._steps
         for task, step in ((old, -1), (new, 1)):
             if task is not None:
-                for entry in _entries(task):
+                for entry in _tally_entries(task):
                     steps[entry] = steps.get(entry, 0) + step
         held, holds = _addresses(old), _addresses(new)
         if held != holds:
@@ -329,7 +329,7 @@ class TaskEditor(Editor[Task]):
                 else:
                     del tally[member]
         indexes = self._by_service.finish(), self._by_network.finish(), self._tallies.finish()
-        return TaskTable(closed(self._objects), *indexes)
+        return TaskTable(finish_draft(self._objects), *indexes)
 
 
 def _addresses(task: Task | None) -> set[tuple[str, str]]:

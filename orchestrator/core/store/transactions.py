@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import Event
 
 from orchestrator.core.consensus import Consensus
 from orchestrator.core.store import levels
-from orchestrator.core.store.audit import is_recorded, with_name
+from orchestrator.core.store.audit import is_recorded, with_target_name
 from orchestrator.core.store.changes import Change, Create, Update, key_of_change, split_changes, to_action
 from orchestrator.core.store.encoding import unwrap_key
 from orchestrator.core.store.kinds import VERIFIED_IMAGE, key_of
@@ -84,7 +84,7 @@ class Transactions:
         FailedPrecondition (an older manager could not read the entry), Unavailable (this manager does not lead, and nothing
         was written), OutcomeUnknown (the entry may still be applied).
         """
-        audit = [with_name(self._store.snapshot(), record) for record in audit]
+        audit = [with_target_name(self._store.snapshot(), record) for record in audit]
         result = await self._propose(changes, Command(request_id=request_id, events=events, audit=audit), timeout)
         if result.replayed:
             return self._replayed(result)

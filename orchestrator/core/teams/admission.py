@@ -21,8 +21,8 @@ from swarm.v1.teams_pb2 import TeamSpec
 
 from orchestrator.core.store import Change, Kind, Snapshot, copy_of, kinds
 from orchestrator.core.store.changes import key_of_change
-from orchestrator.core.teams.images import foreign_image_name
-from orchestrator.core.teams.obstacles import Obstacle, about, refuse
+from orchestrator.core.teams.images import image_name_obstacles
+from orchestrator.core.teams.obstacles import Obstacle, raise_if_any, with_subject
 from orchestrator.core.teams.references import References
 from orchestrator.core.teams.settings import check_settings, forbidden_settings
 from orchestrator.core.teams.sight import OWNED_BY_NAME
@@ -49,10 +49,10 @@ def owning_team(snapshot: Snapshot, teams: Collection[str], noun: str, name: str
     owner = snapshot.teams.owner_of(name)
     if owner is not None and owner.spec.name in teams:
         return owner.spec
-    raise PermissionDenied(str(_of_no_team(snapshot, teams, noun, name)))
+    raise PermissionDenied(str(_not_owned_obstacle(snapshot, teams, noun, name)))
 
 
-def _of_no_team(snapshot: Snapshot, teams: Collection[str], noun: str, name: str) -> Obstacle:
+def _not_owned_obstacle(snapshot: Snapshot, teams: Collection[str], noun: str, name: str) -> Obstacle:
     starts = " or ".join(f"{prefix}-" for team in team_specs(snapshot, teams) for prefix in prefixes_of(team))
     return Obstacle(f'{noun} "{name[:80]}" belongs to no team in which you may deploy', f"begin its name with {starts}")
 
@@ -63,7 +63,7 @@ def check_changes(before: Snapshot, changes: Collection[Change], teams: Collecti
         old, new = before.get(kind, id_), after.get(kind, id_)
         if kind is kinds.IMAGE:
             continue  # the request has the names; pinning also publishes the images of the managers' hosts
-        if _only_keeps_closed(old, new):
+        if _changes_only_closed_routes(old, new):
             continue
         if kind is kinds.SERVICE_LOGINS:
             owning_team(after, teams, "service", after.services[id_].spec.name)
@@ -75,7 +75,7 @@ def check_changes(before: Snapshot, changes: Collection[Change], teams: Collecti
                 check_spec(after, teams, kind, spec)
 
 
-def _only_keeps_closed(old: Any, new: Any) -> bool:
+def _changes_only_closed_routes(old: Any, new: Any) -> bool:
     """Whether the change touches only closed routes, which keep a formerly guarded path from becoming public.
 
     A change of the team's routes may add or remove such a route in a service or a clone of another owner."""
@@ -112,7 +112,7 @@ def check_spec(snapshot: Snapshot, teams: Collection[str], kind: Kind[Any], spec
 
     The spec may name objects by id or by name. They need not exist yet."""
     team = owning_team(snapshot, teams, kind.name, spec.name)
-    refuse(team, spec_obstacles(snapshot, team, kind, spec))
+    raise_if_any(team, spec_obstacles(snapshot, team, kind, spec))
 
 
 def stack_obstacles(
@@ -129,10 +129,10 @@ def stack_obstacles(
     is_own = owner is not None and owner.spec.name in teams
     team = owner.spec if owner is not None and is_own else team_specs(snapshot, teams)[0]
     found = [each for kind, spec in specs for each in spec_obstacles(snapshot, team, kind, spec)]
-    found += (each for image in built for each in foreign_image_name(snapshot, team, image))
+    found += (each for image in built for each in image_name_obstacles(snapshot, team, image))
     if not is_own:  # another name for the stack also changes the names that begin with it
         found = [each for each in found if each.name != name and not each.name.startswith(f"{name}_")]
-        found.insert(0, _of_no_team(snapshot, teams, "stack", name))
+        found.insert(0, _not_owned_obstacle(snapshot, teams, "stack", name))
     return team, found
 
 
@@ -143,7 +143,7 @@ def check_opening(snapshot: Snapshot, teams: Collection[str], task: types.Task, 
     team = owning_team(snapshot, teams, "service", task.service_name)
     check_settings(team, opening)
     spec = (snapshot.revisions.get(task.revision_id) or types.ServiceRevision()).spec
-    refuse(team, about(f'service "{task.service_name}"', _task_obstacles(snapshot, team, spec)))
+    raise_if_any(team, with_subject(f'service "{task.service_name}"', _task_obstacles(snapshot, team, spec)))
 
 
 def check_policy(snapshot: Snapshot, team: TeamSpec, stack: str, policy: ReleasePolicy) -> None:
@@ -153,7 +153,7 @@ def check_policy(snapshot: Snapshot, team: TeamSpec, stack: str, policy: Release
     for check in policy.checks:
         if service := snapshot.services.by_name(f"{stack}_{check.service}"):
             subject = f'x-release.checks: the running service "{service.spec.name}"'
-            refuse(team, about(subject, _task_obstacles(snapshot, team, service.spec)))
+            raise_if_any(team, with_subject(subject, _task_obstacles(snapshot, team, service.spec)))
 
 
 def _task_obstacles(snapshot: Snapshot, team: TeamSpec, spec: types.ServiceSpec) -> Iterator[Obstacle]:
@@ -168,4 +168,4 @@ def spec_obstacles(snapshot: Snapshot, team: TeamSpec, kind: Kind[Any], spec: An
     elif kind in (kinds.VOLUME, kinds.VOLUME_PATTERN):
         found += references.of_volume(spec)
     yield from references.of_name(kind.name, spec.name)
-    yield from about(f'{kind.name} "{spec.name[:80]}"', found)
+    yield from with_subject(f'{kind.name} "{spec.name[:80]}"', found)

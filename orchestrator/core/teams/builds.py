@@ -68,7 +68,7 @@ def _check_builder(snapshot: Snapshot, teams: Collection[str], node: Node, optio
             )
 
 
-def may_build_on(snapshot: Snapshot, caller: Peer) -> list[Node]:
+def allowed_build_nodes(snapshot: Snapshot, caller: Peer) -> list[Node]:
     """The nodes that meet the constraints of the caller's teams, or all if there is no such node."""
     teams = snapshot.teams.specs(caller.deploys) if is_team_member(caller) else []
     constraints = [parse_constraint(text) for team in teams for text in team.constraints]
@@ -108,7 +108,7 @@ def _building_teams(snapshot: Snapshot, teams: Sequence[TeamSpec], options: Buil
     return teams
 
 
-def limited_memory(snapshot: Snapshot, team: TeamSpec, wanted: int, option: str) -> int:
+def build_memory_limit(snapshot: Snapshot, team: TeamSpec, wanted: int, option: str) -> int:
     """The memory limit of a build step in bytes: `wanted`, or else the team's limit.
 
     Raises FailedPrecondition if `wanted` exceeds the team's limit. The error names the flag `option`."""
@@ -134,7 +134,7 @@ def _limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], request: BuildIn
         check_settings(team, options)
     is_chosen = options.memory_bytes and not options.memory_by_default
     options.memory_by_default = not is_chosen and not teams[0].limits.HasField("build_memory_bytes")
-    options.memory_bytes = limited_memory(snapshot, teams[0], options.memory_bytes, "--memory")
+    options.memory_bytes = build_memory_limit(snapshot, teams[0], options.memory_bytes, "--memory")
     of_tasks = task_limits(snapshot.cluster, teams[0])
     limits = BuildLimits(
         pids=of_tasks.pids,

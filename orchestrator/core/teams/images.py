@@ -30,7 +30,7 @@ _STACK_MATCHERS: WeakKeyDictionary[ServiceTable, Callable[[str], object]] = Weak
 def owns_image(snapshot: Snapshot, team: TeamSpec, reference: str) -> bool:
     """Whether the image's name belongs to the team. Raises InvalidArgument."""
     registry = default_registry(snapshot)
-    return f"{repository_of(reference, registry)}/".startswith(tuple(_own_names(team, registry)))
+    return f"{repository_of(reference, registry)}/".startswith(tuple(_own_name_prefixes(team, registry)))
 
 
 def image_owner(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> TeamSpec:
@@ -38,10 +38,10 @@ def image_owner(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -
     for team in teams:
         if owns_image(snapshot, team, reference):
             return team
-    raise refusal(teams[0], list(foreign_image_name(snapshot, teams[0], reference)))
+    raise refusal(teams[0], list(image_name_obstacles(snapshot, teams[0], reference)))
 
 
-def foreign_image_name(snapshot: Snapshot, team: TeamSpec, reference: str) -> Iterator[Obstacle]:
+def image_name_obstacles(snapshot: Snapshot, team: TeamSpec, reference: str) -> Iterator[Obstacle]:
     """Yields an obstacle unless the team may give an image this name. Raises InvalidArgument."""
     if owns_image(snapshot, team, reference):
         return
@@ -58,7 +58,7 @@ def foreign_image_name(snapshot: Snapshot, team: TeamSpec, reference: str) -> It
 def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collection[str] | None = None) -> ImageRights:
     """The image names and digests that `teams` may use together. With `digests`, it covers only those digests."""
     registry, names = default_registry(snapshot), closed_names(snapshot)
-    opened = {name for team in teams for name in (*allowed_names(team.allowed), *_own_names(team, registry))}
+    opened = {name for team in teams for name in (*allowed_names(team.allowed), *_own_name_prefixes(team, registry))}
     decided = (*opened, *names_of_teams(snapshot))
     built = {name for name in built_names(snapshot) if not (name in names or name.startswith(decided))}
     closed, hidden = _closed_builds(snapshot, teams, built, ImageRights(names=names)) if built else ((), ())
@@ -81,7 +81,7 @@ def closed_names(snapshot: Snapshot) -> dict[str, bool]:
 
 
 def names_of_teams(snapshot: Snapshot) -> list[str]:
-    return [name for team in snapshot.teams for name in _own_names(team.spec, default_registry(snapshot))]
+    return [name for team in snapshot.teams for name in _own_name_prefixes(team.spec, default_registry(snapshot))]
 
 
 def allowed_names(allowed: Iterable[str]) -> list[str]:
@@ -110,7 +110,7 @@ def _closed_builds(
 
     The second result is a part of the first: the repositories from which the teams already run a registry's image. The
     teams may still use those names, but not the digests that were built."""
-    run = {(name_in_rights(snapshot, name), in_swarm) for name, in_swarm in _pinned_by(snapshot, teams)}
+    run = {(name_in_rights(snapshot, name), in_swarm) for name, in_swarm in _images_used_by(snapshot, teams)}
     own = {f"{name}/" for stack in _stacks_of(snapshot, teams) for name in stack.built}
     closed = built - own - {name for name, in_swarm in run if in_swarm}
     return closed, {name for name, _ in run if name in closed and may_use_name(otherwise, name.removesuffix("/"))}
@@ -120,7 +120,7 @@ def _stacks_of(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> list[Stack]:
     return [stack for stack in snapshot.table(kinds.STACK) if any(owns_name(team, stack.spec.name) for team in teams)]
 
 
-def _pinned_by(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> set[tuple[str, bool]]:
+def _images_used_by(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> set[tuple[str, bool]]:
     """The images that the teams run or can roll back to, each with whether it is one of the swarm's own."""
     is_own = name_matcher(prefix for team in teams for prefix in prefixes_of(team))
     services = (each for each in snapshot.services if is_own(each.spec.name))
@@ -150,7 +150,7 @@ def default_registry(snapshot: Snapshot) -> str:
     return snapshot.cluster.spec.default_registry if snapshot.cluster else ""
 
 
-def _own_names(team: TeamSpec, registry: str) -> Iterator[str]:
+def _own_name_prefixes(team: TeamSpec, registry: str) -> Iterator[str]:
     """The prefixes of the team's image names, as keys of `ImageRights.names`.
 
     A team does not own the image that is named by its prefix alone. Otherwise a team `python` would supply the base

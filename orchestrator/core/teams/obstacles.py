@@ -25,12 +25,12 @@ class Obstacle(NamedTuple):
         return f"{where}{self.problem}; {self.own_way}" if self.own_way else where + self.problem
 
 
-def about(subject: str, obstacles: Iterable[Obstacle]) -> Iterator[Obstacle]:
+def with_subject(subject: str, obstacles: Iterable[Obstacle]) -> Iterator[Obstacle]:
     for each in obstacles:
         yield each._replace(subject=f"{subject}: {each.subject}" if each.subject else subject)
 
 
-def advised(team: TeamSpec, obstacle: Obstacle) -> str:
+def describe_with_advice(team: TeamSpec, obstacle: Obstacle) -> str:
     """One obstacle as a sentence, with the command for administrators."""
     if not obstacle.flags:
         return str(obstacle)
@@ -38,7 +38,7 @@ def advised(team: TeamSpec, obstacle: Obstacle) -> str:
     return f"{obstacle}{separator}{who_can(team.name, obstacle.flags)}"
 
 
-def refuse(team: TeamSpec, obstacles: Iterable[Obstacle]) -> None:
+def raise_if_any(team: TeamSpec, obstacles: Iterable[Obstacle]) -> None:
     """Raises PermissionDenied with the obstacles, if there are any."""
     if found := list(obstacles):
         raise refusal(team, found)
@@ -51,7 +51,7 @@ def refusal(team: TeamSpec, obstacles: Sequence[Obstacle]) -> PermissionDenied:
         distinct.setdefault(each.problem, each)
     named = list(distinct.values())[:MAX_NAMED]
     if len(named) == 1:
-        return PermissionDenied(advised(team, named[0]))
+        return PermissionDenied(describe_with_advice(team, named[0]))
     lines = [f"team {team.name} cannot deploy this, for {len(distinct)} reasons:", *(f"- {each}" for each in named)]
     if len(distinct) > len(named):
         lines.append(f"- and {len(distinct) - len(named)} more")

@@ -21,7 +21,7 @@ from swarm.v1.types_pb2 import ContainerSpec, Service
 
 from orchestrator.core.images import catalog
 from orchestrator.core.queries.clones import stack_named
-from orchestrator.core.queries.stacks import services_of, stack_beginning, stack_names
+from orchestrator.core.queries.stacks import services_of, stack_by_prefix, stack_names
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.teams.images import (
     allowed_names,
@@ -37,7 +37,7 @@ from orchestrator.core.teams.images import (
 def rights_to_run(snapshot: Snapshot, source: SourceSpec, digests: Collection[str]) -> ImageRights:
     """Which images a push to this source may run. Of all digests, the result covers only `digests`."""
     closed = closed_names(snapshot) | dict.fromkeys(built_names(snapshot), False)
-    return _rights(snapshot, source, closed, _run_now(snapshot, source.name), digests)
+    return _rights(snapshot, source, closed, _running_repositories(snapshot, source.name), digests)
 
 
 def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
@@ -49,7 +49,13 @@ def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
     images = filter(None, (catalog.by_digest(snapshot, each.image_digest) for each in running))
     bases = filter(None, (catalog.table(snapshot).get(base) for image in images for base in image.bases))
     used = {name_in_rights(snapshot, name) for base in bases for name in catalog.all_names(snapshot, base)}
-    return _rights(snapshot, source, _of_others(snapshot, source.name), used | _run_now(snapshot, source.name), None)
+    return _rights(
+        snapshot,
+        source,
+        _names_of_other_owners(snapshot, source.name),
+        used | _running_repositories(snapshot, source.name),
+        None,
+    )
 
 
 def check_built_names(snapshot: Snapshot, source: SourceSpec, references: Iterable[str]) -> None:
@@ -59,12 +65,12 @@ def check_built_names(snapshot: Snapshot, source: SourceSpec, references: Iterab
     running = _containers(snapshot, services_of(snapshot, source.name))
     for reference in references:
         name, short = name_in_rights(snapshot, reference), swarm_name(reference)
-        is_published = catalog.takes_names(snapshot) and bool(short)
+        is_published = catalog.can_publish_names(snapshot) and bool(short)
         image = catalog.by_name(snapshot, reference) if is_published else None
         is_base = image is not None and not (image.index or any(each.last_build.inputs for each in image.names))
-        stack = stack_beginning(stack_names(snapshot), short.rpartition(":")[0], SEPARATORS)
+        stack = stack_by_prefix(stack_names(snapshot), short.rpartition(":")[0], SEPARATORS)
         is_taken = stack != source.name and bool(stack or is_base or name in shared)
-        closed = _of_others(snapshot, source.name) | ({name: False} if is_taken else {})
+        closed = _names_of_other_owners(snapshot, source.name) | ({name: False} if is_taken else {})
         # Stacks may build the same image. But running `postgres` or a shared base is no right to replace it.
         rebuilt = (each.image for each in running if not is_base and (each.image_in_swarm or not is_published))
         rights = _rights(snapshot, source, closed, (name_in_rights(snapshot, each) for each in rebuilt), digests=())
@@ -84,28 +90,28 @@ def _rights(
 ) -> ImageRights:
     allowed = tuple(allowed_names(source.allowed))
     names = {name: is_open or name.startswith(allowed) for name, is_open in closed.items()}
-    own = [name for name, stack in _named_after_stacks(snapshot).items() if stack == source.name]
+    own = [name for name, stack in _stack_by_repository(snapshot).items() if stack == source.name]
     own += (f"{each}/" for each in stack_named(snapshot, source.name).built)
     names |= dict.fromkeys((*own, *used, *allowed), True)
     rights = ImageRights(team=source.name, source=source.name, default_registry=default_registry(snapshot), names=names)
     return with_closed_digests(snapshot, rights, digests)
 
 
-def _of_others(snapshot: Snapshot, stack: str) -> dict[str, bool]:
-    named = (name for name, owner in _named_after_stacks(snapshot).items() if owner != stack)
+def _names_of_other_owners(snapshot: Snapshot, stack: str) -> dict[str, bool]:
+    named = (name for name, owner in _stack_by_repository(snapshot).items() if owner != stack)
     built = (f"{name}/" for each in snapshot.table(kinds.STACK) if each.spec.name != stack for name in each.built)
     return dict.fromkeys((*names_of_teams(snapshot), *named, *built), False)
 
 
-def _named_after_stacks(snapshot: Snapshot) -> dict[str, str]:
+def _stack_by_repository(snapshot: Snapshot) -> dict[str, str]:
     """Maps each of the swarm's repositories that begins with a stack's name to that stack, unless a team owns it."""
     stacks = stack_names(snapshot)
     names = {each.name.rpartition(":")[0] for image in catalog.table(snapshot) for each in image.names}
-    owners = {name: stack_beginning(stacks, name, SEPARATORS) for name in names if not snapshot.teams.owner_of(name)}
+    owners = {name: stack_by_prefix(stacks, name, SEPARATORS) for name in names if not snapshot.teams.owner_of(name)}
     return {name_in_rights(snapshot, name): stack for name, stack in owners.items() if stack}
 
 
-def _run_now(snapshot: Snapshot, stack: str) -> set[str]:
+def _running_repositories(snapshot: Snapshot, stack: str) -> set[str]:
     return {name_in_rights(snapshot, each.image) for each in _containers(snapshot, services_of(snapshot, stack))}
 
 

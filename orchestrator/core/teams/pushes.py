@@ -21,7 +21,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
 from swarm.v1.sources_pb2 import Source, SourceSpec
 
-from orchestrator.core.queries.stacks import stack_beginning, stack_names
+from orchestrator.core.queries.stacks import stack_by_prefix, stack_names
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.teams import uses
 from orchestrator.core.teams.images import name_in_rights
@@ -38,21 +38,21 @@ def foreign_uses(snapshot: Snapshot, stack: str, specs: Specs) -> list[str]:
     """Describes each thing that a Git push uses and that needs approval, as in `the secret "bank_password"`.
 
     `specs` must be all specs of the push."""
-    owner = _Owner(snapshot, stack, specs)
-    return list(dict.fromkeys(_shown(use) for use in _uses(snapshot, specs) if not owner.may(use)))
+    owner = _StackRights(snapshot, stack, specs)
+    return list(dict.fromkeys(_describe_use(use) for use in _uses(snapshot, specs) if not owner.may(use)))
 
 
 def check_build_network(snapshot: Snapshot, stack: str, network: str) -> None:
     """Raises PermissionDenied if a push would build in a network that its stack does not use.
 
     The push cannot wait for approval here, because its build runs before it sends its request to deploy."""
-    if network not in _OF_BUILDS and not _Owner(snapshot, stack, ()).may(Use("network", network)):
+    if network not in _OF_BUILDS and not _StackRights(snapshot, stack, ()).may(Use("network", network)):
         raise PermissionDenied(
             f'a push may not build in the network "{network[:80]}", which its stack does not use; remove `build.network`'
         )
 
 
-class _Owner:
+class _StackRights:
     """Decides what a push to one stack may use, from what that stack and the rest of the swarm use now."""
 
     def __init__(self, snapshot: Snapshot, stack: str, pushed: Specs) -> None:
@@ -93,7 +93,7 @@ class _Owner:
             return labels == {self._stack}
         if (noun, name) in self._shared or self._snapshot.teams.owner_of(name):
             return False
-        if stack := stack_beginning(self._stacks, name):
+        if stack := stack_by_prefix(self._stacks, name):
             return stack == self._stack
         return not stored and (noun, name) in self._declared
 
@@ -134,12 +134,12 @@ def _uses(snapshot: Snapshot, specs: Specs, *, with_own_names: bool = True) -> I
         if with_own_names:
             yield Use(noun, spec.name)
         if noun == "service":
-            yield from _resolved(snapshot, uses.of_service(spec), spec)
+            yield from _with_resolved_names(snapshot, uses.service_uses(spec), spec)
         elif noun == "volume":
-            yield from uses.of_volume(spec)
+            yield from uses.volume_uses(spec)
 
 
-def _resolved(snapshot: Snapshot, found: Iterable[Use], spec: types.ServiceSpec) -> Iterator[Use]:
+def _with_resolved_names(snapshot: Snapshot, found: Iterable[Use], spec: types.ServiceSpec) -> Iterator[Use]:
     for use in found:
         if use.noun == "network":
             if use.part.container:  # a sidecar gets the networks of its partner
@@ -157,6 +157,6 @@ def _resolved(snapshot: Snapshot, found: Iterable[Use], spec: types.ServiceSpec)
             yield use
 
 
-def _shown(use: Use) -> str:
+def _describe_use(use: Use) -> str:
     name = use.name + use.part.path if use.noun == "domain" else use.name
     return f'the {use.noun} "{name}"' + (f" ({use.limit})" if use.limit else "")

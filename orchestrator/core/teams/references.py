@@ -22,7 +22,7 @@ from orchestrator.core.store import Kind, Snapshot, kinds
 from orchestrator.core.store.states import is_ended
 from orchestrator.core.teams import uses
 from orchestrator.core.teams.images import image_rights
-from orchestrator.core.teams.obstacles import Obstacle, about
+from orchestrator.core.teams.obstacles import Obstacle, with_subject
 from orchestrator.core.teams.settings import forbidden_settings
 
 
@@ -36,43 +36,43 @@ class References:
     team: TeamSpec
 
     def of_service(self, spec: types.ServiceSpec) -> Iterator[Obstacle]:
-        return self._of_uses(uses.of_service(spec), spec)
+        return self._obstacles_of_uses(uses.service_uses(spec), spec)
 
     def of_task(self, spec: types.ServiceSpec) -> Iterator[Obstacle]:
-        return self._of_uses(uses.of_task(spec), spec)
+        return self._obstacles_of_uses(uses.task_uses(spec), spec)
 
     def of_volume(self, spec: types.VolumeSpec) -> Iterator[Obstacle]:
-        for use in uses.of_volume(spec):
+        for use in uses.volume_uses(spec):
             yield from self.of_name(use.noun, use.name)
-        yield from _hidden_password(spec)
+        yield from _hidden_password_obstacles(spec)
 
     def of_labels(self, labels: Mapping[str, str]) -> Iterator[Obstacle]:
-        for use in uses.of_labels(labels):
+        for use in uses.label_uses(labels):
             yield from self.of_name(use.noun, use.name)
 
-    def _of_uses(self, found: Iterable[uses.Use], spec: types.ServiceSpec) -> Iterator[Obstacle]:
+    def _obstacles_of_uses(self, found: Iterable[uses.Use], spec: types.ServiceSpec) -> Iterator[Obstacle]:
         checked: set[str] = set()
         for use in found:
             if use.part is None:
                 yield from self.of_name(use.noun, use.name)
             elif use.noun == "network":
-                yield from self._of_attachment(use.part, checked)
+                yield from self._attachment_obstacles(use.part, checked)
             elif use.noun == "image":
-                yield from self._of_image(use.part, use.name)
+                yield from self._image_obstacles(use.part, use.name)
             elif use.noun == "domain":
-                yield from self._of_domain(use.name)
+                yield from self._domain_obstacles(use.name)
             elif use.noun != "port":
-                yield from self._of_object(kinds.KINDS[use.noun], use.part)
+                yield from self._object_obstacles(kinds.KINDS[use.noun], use.part)
             elif foreign := [number for number in published_numbers(use.part) if not owns_port(self.team, number)]:
                 yield self._foreign_port(spec, use.part, range(foreign[0], foreign[-1] + 1))
         for mount in (mount for container in containers_of(spec.task) for mount in container.mounts):
-            yield from _hidden_password(mount.volume.spec)
+            yield from _hidden_password_obstacles(mount.volume.spec)
 
     def of_name(self, noun: str, name: str) -> Iterator[Obstacle]:
         if not owns_name(self.team, name):
             yield self._foreign_name(noun, name)
 
-    def _of_image(self, container: types.ContainerSpec, image: str) -> Iterator[Obstacle]:
+    def _image_obstacles(self, container: types.ContainerSpec, image: str) -> Iterator[Obstacle]:
         if not container.image and (container.image_digest or container.image_in_swarm):  # nothing would pin it
             yield Obstacle("only administrators may give a digest without an image", "name the image too")
         digests = {container.image_digest, image.partition("@")[2]} - {""}
@@ -81,15 +81,15 @@ class References:
         except PermissionDenied as error:
             yield Obstacle(str(error), name=image)
 
-    def _of_attachment(self, attachment: types.NetworkAttachmentConfig, checked: set[str]) -> Iterator[Obstacle]:
+    def _attachment_obstacles(self, attachment: types.NetworkAttachmentConfig, checked: set[str]) -> Iterator[Obstacle]:
         yield from forbidden_settings(self.team, attachment)
-        yield from self._of_network(attachment.network)
+        yield from self._network_obstacles(attachment.network)
         if owns_name(self.team, attachment.container):
-            yield from self._of_partner(attachment.container.partition(".")[0], checked)
+            yield from self._partner_obstacles(attachment.container.partition(".")[0], checked)
         elif attachment.container:
             yield self._foreign_name("container", attachment.container)
 
-    def _of_partner(self, name: str, checked: set[str]) -> Iterator[Obstacle]:
+    def _partner_obstacles(self, name: str, checked: set[str]) -> Iterator[Obstacle]:
         """Yields the obstacles in the networks of the service whose network namespace a sidecar shares.
 
         The sidecar may join any task of that service. So it also gets networks that an administrator chose."""
@@ -101,10 +101,12 @@ class References:
             used = {task.revision_id for task in snapshot.tasks.of_service(service.id) if not is_ended(task)}
             running = (each.spec for each in snapshot.revisions.of_service(service.id) if each.id in used)
             for spec in (*snapshot.specs_of(service), *running):
-                for use in uses.of_networks(spec.task):
-                    yield from about(f'the network of service "{name}"', self._of_attachment(use.part, checked))
+                for use in uses.network_uses(spec.task):
+                    yield from with_subject(
+                        f'the network of service "{name}"', self._attachment_obstacles(use.part, checked)
+                    )
 
-    def _of_network(self, reference: str) -> Iterator[Obstacle]:
+    def _network_obstacles(self, reference: str) -> Iterator[Obstacle]:
         network = self.snapshot.networks.get(reference)
         name = reference if network is None else network.spec.name
         if name in (*PREDEFINED_NETWORKS, *self.team.networks) or owns_name(self.team, name):
@@ -137,7 +139,7 @@ class References:
         )
         return Obstacle(f"team {team.name} does not own port {number}", way, "" if is_taken else f"--port-add {number}")
 
-    def _of_domain(self, domain: str) -> Iterator[Obstacle]:
+    def _domain_obstacles(self, domain: str) -> Iterator[Obstacle]:
         team, bare = self.team, domain.removeprefix(WILDCARD)
         way = f"use {' or '.join(team.domains[:3])}, or a subdomain" if team.domains else "leave it out"
         # Any path of a domain gets its cookies.
@@ -158,7 +160,7 @@ class References:
                 "use another subdomain",
             )
 
-    def _of_object(self, kind: Kind[Any], reference: kinds.Reference) -> Iterator[Obstacle]:
+    def _object_obstacles(self, kind: Kind[Any], reference: kinds.Reference) -> Iterator[Obstacle]:
         """Yields an obstacle if the reference leads to an object that the team does not own.
 
         Handlers also take a name or the beginning of an id for the id. A refusal repeats only what the caller wrote."""
@@ -177,6 +179,6 @@ class References:
         return Obstacle(f'team {team} does not own the {noun} "{name[:80]}"', f"begin its name with {team}-", name=name)
 
 
-def _hidden_password(spec: types.VolumeSpec) -> Iterator[Obstacle]:
+def _hidden_password_obstacles(spec: types.VolumeSpec) -> Iterator[Obstacle]:
     if any(HIDDEN_PASSWORD in value for value in spec.options.values()):
         yield Obstacle("the password in the options of its volume is hidden from you", "give it again")

@@ -21,7 +21,7 @@ from swarm.specs.teams.ownership import Allowance, allows, gives_root
 from swarm.v1 import types_pb2 as types
 from swarm.v1.teams_pb2 import TeamSpec
 
-from orchestrator.core.teams.obstacles import Obstacle, refuse
+from orchestrator.core.teams.obstacles import Obstacle, raise_if_any
 
 _FREE = {
     "ServiceSpec": """name labels task mode update rollback endpoint_mode ports schedule depends_on rebalance
@@ -91,7 +91,7 @@ _FREE = {
 _FREE_ULIMITS = {"as", "core", "cpu", "data", "fsize", "nofile", "nproc", "rss", "stack"}
 
 
-def _capabilities(container: types.ContainerSpec) -> Iterable[str]:
+def _restricted_capabilities(container: types.ContainerSpec) -> Iterable[str]:
     """The added capabilities that an administrator must allow.
 
     Default capabilities need no allowance, except for raw sockets. Hardened services drop all capabilities, and add
@@ -112,7 +112,7 @@ def _host_paths(mount: types.Mount) -> Iterable[str]:
     return [mount.source if mount.propagation in SLAVE else f"{mount.source}:rshared"]
 
 
-def _if(is_used: object) -> Iterable[str]:
+def _flag_values(is_used: object) -> Iterable[str]:
     """The values to check for an allowance that takes no value: one empty string if the setting is used, else none."""
     return [""] if is_used else []
 
@@ -120,12 +120,12 @@ def _if(is_used: object) -> Iterable[str]:
 # For each field: its allowance, and a function that takes the message and returns the values that need it.
 _ALLOWABLE: Mapping[str, Mapping[str, tuple[Allowance, Callable[[Any], Iterable[str]]]]] = {
     "ContainerSpec": {
-        "capabilities_add": (Allowance.CAP_ADD, _capabilities),
+        "capabilities_add": (Allowance.CAP_ADD, _restricted_capabilities),
         "sysctls": (Allowance.SYSCTL, lambda container: container.sysctls),
-        "oom_score_adj": (Allowance.OOM_SCORE_ADJ, lambda container: _if(container.oom_score_adj < 0)),
-        "privileged": (Allowance.PRIVILEGED, lambda container: _if(container.privileged)),
-        "host_pid": (Allowance.HOST_PID, lambda container: _if(container.host_pid)),
-        "host_ipc": (Allowance.HOST_IPC, lambda container: _if(container.host_ipc)),
+        "oom_score_adj": (Allowance.OOM_SCORE_ADJ, lambda container: _flag_values(container.oom_score_adj < 0)),
+        "privileged": (Allowance.PRIVILEGED, lambda container: _flag_values(container.privileged)),
+        "host_pid": (Allowance.HOST_PID, lambda container: _flag_values(container.host_pid)),
+        "host_ipc": (Allowance.HOST_IPC, lambda container: _flag_values(container.host_ipc)),
     },
     "Mount": {"type": (Allowance.BIND_MOUNT, _host_paths)},
     "Device": {"host": (Allowance.DEVICE, lambda device: [device.host])},
@@ -138,20 +138,22 @@ _ALLOWABLE: Mapping[str, Mapping[str, tuple[Allowance, Callable[[Any], Iterable[
         "shared": (Allowance.DEVICE, lambda it: {device_kind(each.kind) for each in (*it.shared, *it.generic)} - {""}),
     },
     "LogDriver": {"name": (Allowance.LOG_DRIVER, lambda log: {log.name} - {"", "json-file", "local", "none"})},
-    "PortConfig": {"published_port": (Allowance.RANDOM_PORT, lambda port: _if(not port.published_port))},
-    "NetworkAttachmentConfig": {"network": (Allowance.HOST_NETWORK, lambda each: _if(each.network == HOST_NETWORK))},
+    "PortConfig": {"published_port": (Allowance.RANDOM_PORT, lambda port: _flag_values(not port.published_port))},
+    "NetworkAttachmentConfig": {
+        "network": (Allowance.HOST_NETWORK, lambda each: _flag_values(each.network == HOST_NETWORK))
+    },
     "NetworkSpec": {"subnet": (Allowance.SUBNET, lambda network: {network.subnet} - {""})},
     "VolumeSpec": {
         "driver": (Allowance.VOLUME_DRIVER, lambda volume: {volume.driver} - {"", DRIVER}),
-        "options": (Allowance.VOLUME_OPT, lambda volume: _if(volume.options)),
+        "options": (Allowance.VOLUME_OPT, lambda volume: _flag_values(volume.options)),
     },
     "VolumeCopies": {
-        "before": (Allowance.VOLUME_HOOK, lambda copies: _if(copies.before)),
-        "after": (Allowance.VOLUME_HOOK, lambda copies: _if(copies.after)),
+        "before": (Allowance.VOLUME_HOOK, lambda copies: _flag_values(copies.before)),
+        "after": (Allowance.VOLUME_HOOK, lambda copies: _flag_values(copies.after)),
     },
     "BackupPlan": {"target": (Allowance.VOLUME_BACKUP, lambda plan: [plan.target])},
     "BuildOptions": {
-        "network": (Allowance.HOST_NETWORK, lambda build: _if(build.network == HOST_NETWORK)),
+        "network": (Allowance.HOST_NETWORK, lambda build: _flag_values(build.network == HOST_NETWORK)),
         "ulimits": (Allowance.ULIMIT, lambda build: {each.partition("=")[0] for each in build.ulimits} - _FREE_ULIMITS),
     },
 }
@@ -173,7 +175,7 @@ def listed_fields(message_type: str) -> set[str]:
 
 def check_settings(team: TeamSpec, message: Message) -> None:
     """Raises PermissionDenied if `message` has settings that the team may not use."""
-    refuse(team, forbidden_settings(team, message))
+    raise_if_any(team, forbidden_settings(team, message))
 
 
 def forbidden_settings(team: TeamSpec, message: Message, path: str = "") -> Iterator[Obstacle]:

@@ -17,7 +17,7 @@ from swarm.specs.teams.ownership import name_matcher, owns_domain, prefixes_of
 from swarm.v1.types_pb2 import Cluster, Image, Node, Service
 
 from orchestrator.core.images import catalog
-from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.store import Kind, Snapshot, kinds
 from orchestrator.core.teams.images import owns_image
 
@@ -46,14 +46,14 @@ _PUBLIC_FIELDS = {
 }
 
 
-def seen_by(snapshot: Snapshot, caller: Peer) -> Snapshot:
+def visible_snapshot(snapshot: Snapshot, caller: Peer) -> Snapshot:
     """The part of the state that the caller may see.
 
     It is only for reading. Responses must pass its cluster and its nodes through `hide_private`."""
     return Sight(snapshot, caller).view() if is_team_member(caller) else snapshot
 
 
-def hides(snapshot: Snapshot, caller: Peer, reference: str) -> bool:
+def is_hidden_from(snapshot: Snapshot, caller: Peer, reference: str) -> bool:
     """Whether a name, a domain or the beginning of an id refers to an object that is hidden from the caller.
 
     The audit log uses this."""
@@ -68,19 +68,23 @@ def hides(snapshot: Snapshot, caller: Peer, reference: str) -> bool:
         of_task = state.services.named(reference.rpartition(".")[0])
         return bool(any(named) or of_task or state.services.with_domain(reference) or any(by_id))
 
-    return is_in(snapshot) and not is_in(seen_by(snapshot, caller))
+    return is_in(snapshot) and not is_in(visible_snapshot(snapshot, caller))
 
 
-def seen_routed(snapshot: Snapshot, caller: Peer) -> Sequence[Service]:
+def visible_routed_services(snapshot: Snapshot, caller: Peer) -> Sequence[Service]:
     """The services with routes that the caller may see. Team members do not see the route of the console."""
-    return seen_by(snapshot, caller).services.routed() if is_team_member(caller) else all_routed(snapshot)
+    return (
+        visible_snapshot(snapshot, caller).services.routed()
+        if is_team_member(caller)
+        else services_with_routes(snapshot)
+    )
 
 
-def seen_service_ids(snapshot: Snapshot, caller: Peer, ids: Sequence[str]) -> Sequence[str] | None:
+def visible_service_ids(snapshot: Snapshot, caller: Peer, ids: Sequence[str]) -> Sequence[str] | None:
     """The ids of those requested services that the caller sees, or None if there are none. No `ids` mean all services."""
     if not is_team_member(caller):
         return ids
-    services = seen_by(snapshot, caller).services
+    services = visible_snapshot(snapshot, caller).services
     return [id_ for id_ in ids or services.ids() if id_ in services] or None
 
 
@@ -130,7 +134,7 @@ class Sight:
         return Snapshot(snapshot.index, tables | {kind: snapshot.table(kind) for kind in whole})
 
     def _sees_image(self, image: Image) -> bool:
-        names = [each.name for each in image.names] or [catalog.used_as(self._snapshot, image)]
+        names = [each.name for each in image.names] or [catalog.name_in_use(self._snapshot, image)]
         return any(map(self._owns_image, names))
 
     def _owns_image(self, name: str) -> bool:

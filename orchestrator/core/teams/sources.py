@@ -53,7 +53,7 @@ def team_of(snapshot: Snapshot, source: Source) -> TeamSpec | None:
     return team.spec if team else None
 
 
-def deploying(snapshot: Snapshot, peer: Peer) -> Source:
+def source_deployed_by(snapshot: Snapshot, peer: Peer) -> Source:
     """The Git source whose running deployment the peer carries out. Raises Unauthenticated, FailedPrecondition."""
     for source in snapshot.table(kinds.SOURCE):
         newest = next(iter(source.status.deployments), SourceDeployment())
@@ -66,7 +66,7 @@ def deploying(snapshot: Snapshot, peer: Peer) -> Source:
 
 def with_source_rights(snapshot: Snapshot, peer: Peer) -> Peer:
     """Gives a peer that deploys a source the rights of that source. Raises Unauthenticated, FailedPrecondition."""
-    source = deploying(snapshot, peer)
+    source = source_deployed_by(snapshot, peer)
     team = team_of(snapshot, source)
     rights = Rights(teams=[Membership(team=team.name, deploy=True)]) if team else Rights(admin=True)
     return replace(holding(peer, [rights]), followed_stack=source.spec.name)
@@ -82,7 +82,7 @@ def admit_release(snapshot: Snapshot, peer: Peer, request: DeployStackRequest) -
 
     Raises PermissionDenied, Unauthenticated."""
     check_stack_name(peer, request.name)
-    source, contents = deploying(snapshot, peer), request.contents
+    source, contents = source_deployed_by(snapshot, peer), request.contents
     check_pushed_settings(source, (*contents.services, *contents.networks, *contents.volumes))
     # A check also runs with the settings of the current release, which an administrator may have deployed.
     checked = (snapshot.services.by_name(f"{request.name}_{each.service}") for each in request.policy.checks)
@@ -95,11 +95,11 @@ def admit_release(snapshot: Snapshot, peer: Peer, request: DeployStackRequest) -
     request.pruning = PRUNING_WHEN_SERVED if source.spec.prune else PRUNING_UNSPECIFIED
 
 
-def limited_build(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
+def limit_build_request(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
     """Checks the first `Solve` request of a build from Git, and returns it with a memory limit.
 
     The limit is needed because no user watches these builds. Raises PermissionDenied."""
-    source, request = deploying(snapshot, peer), BuildInput.FromString(data)
+    source, request = source_deployed_by(snapshot, peer), BuildInput.FromString(data)
     check_pushed_settings(source, [request.options])
     team = team_of(snapshot, source)
     if team is None:
@@ -118,7 +118,7 @@ def check_published(snapshot: Snapshot, peer: Peer, names: Iterable[str]) -> Non
 
     The check of the build is not enough, because a multi-platform image gets its names only after its builds. Raises
     PermissionDenied, Unauthenticated."""
-    if peer.followed_stack and not (source := deploying(snapshot, peer)).team_id:
+    if peer.followed_stack and not (source := source_deployed_by(snapshot, peer)).team_id:
         check_built_names(snapshot, source.spec, names)
 
 

@@ -25,8 +25,8 @@ class Use(NamedTuple):
     limit: str = ""  # if the tasks get less than the whole object, as in "read-only"
 
 
-def of_service(spec: types.ServiceSpec) -> Iterator[Use]:
-    yield from of_task(spec)
+def service_uses(spec: types.ServiceSpec) -> Iterator[Use]:
+    yield from task_uses(spec)
     for dependency in spec.depends_on:
         yield Use("service", dependency.service, limit="as a dependency")
     for avoided in spec.task.placement.avoid:  # the rule also binds that service
@@ -46,32 +46,32 @@ def of_service(spec: types.ServiceSpec) -> Iterator[Use]:
             yield Use("secret", name, types.FileReference(name=name), "for clones")
 
 
-def of_task(spec: types.ServiceSpec) -> Iterator[Use]:
+def task_uses(spec: types.ServiceSpec) -> Iterator[Use]:
     task = spec.task
-    yield from of_networks(task)
+    yield from network_uses(task)
     for container in containers_of(task):
         for kind, reference in kinds.references(types.TaskSpec(container=container)):
             yield Use(kind.name, reference.name, reference)
-        yield from of_labels(container.labels)
+        yield from label_uses(container.labels)
         for mount in container.mounts:
             if mount.type != types.MOUNT_TYPE_VOLUME:
                 continue
             if mount.source:  # other placeholders can only follow the separator
                 yield Use("volume", in_service(mount.source, spec.name), limit="read-only" if mount.read_only else "")
-            yield from of_volume(mount.volume.spec)
+            yield from volume_uses(mount.volume.spec)
         yield Use("image", container.image or task.container.image, container)
 
 
-def of_networks(task: types.TaskSpec) -> Iterator[Use]:
+def network_uses(task: types.TaskSpec) -> Iterator[Use]:
     for attachment in task.networks or [types.NetworkAttachmentConfig(network=DEFAULT_NETWORK)]:
         yield Use("network", attachment.network, attachment)
 
 
-def of_volume(spec: types.VolumeSpec) -> Iterator[Use]:
+def volume_uses(spec: types.VolumeSpec) -> Iterator[Use]:
     if spec.backups.secret:
         yield Use("secret", spec.backups.secret, limit="for backups")
 
 
-def of_labels(labels: Mapping[str, str]) -> Iterator[Use]:
+def label_uses(labels: Mapping[str, str]) -> Iterator[Use]:
     if STACK_LABEL in labels:
         yield Use("stack", labels[STACK_LABEL])

@@ -12,39 +12,39 @@ from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import candidates, conflict_on, on_node
+from orchestrator.core.volumes.contents import candidates, conflict_on, contents_on_node
 from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.replicas import why_taken
+from orchestrator.core.volumes.replicas import why_volume_is_taken
 from orchestrator.core.volumes.slots import (
     has_single_slot,
-    is_taken,
+    is_used_by_other_slot,
     local_volumes,
     volumes_of,
 )
-from orchestrator.core.volumes.waits import stayed_behind, waits_for, waits_for_choice
+from orchestrator.core.volumes.waits import status_for_conflict, status_for_slot_data, status_for_split_data
 
 
 def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
     """The status of a task that would find missing, outdated or foreign data on this node. None if it may start."""
-    if is_on_standby(snapshot.cluster) and (target := _written_on_server(snapshot, spec)):
+    if is_on_standby(snapshot.cluster) and (target := _target_on_file_server(snapshot, spec)):
         return Waiting(f"the original may use the file server of {target}, and {ON_STANDBY}")
     directories = list(directories_of(snapshot, task))
     if apart := next((each for each in directories if each.data.node_id != node.id), None):
-        return waits_for(snapshot, apart.data, f"it cannot leave for {node_name(node)}")
-    if taken := why_taken(snapshot, task, node):
+        return status_for_slot_data(snapshot, apart.data, f"it cannot leave for {node_name(node)}")
+    if taken := why_volume_is_taken(snapshot, task, node):
         return taken
     known = {each.name: each.node_id for each in volumes_of(snapshot, task, spec)}
     service = snapshot.services.get(task.service_id)
     for source in local_volumes(snapshot, spec, with_fresh=False):
         name = in_slot(source, task.service_name, task.slot)
         if conflict := conflict_on(snapshot, name, node):
-            return waits_for_choice(snapshot, name, conflict)
+            return status_for_conflict(snapshot, name, conflict)
         is_new = name not in known and service is not None and (has_single_slot(service, name) or bool(directories))
         volume = snapshot.volumes.in_slot(name, task.service_name, task.slot) or volume_named(snapshot, name)
         if has_primary(volume) or not (is_new or known.get(name, "") not in ("", node.id)):
             continue  # thousands of nodes may have a volume of this name, so do not list them
         if node_id := _node_with_contents(snapshot, task, source, node, known.get(name), is_new=is_new):
-            return stayed_behind(snapshot, name, snapshot.nodes[node_id], node)
+            return status_for_split_data(snapshot, name, snapshot.nodes[node_id], node)
     return None
 
 
@@ -56,17 +56,19 @@ def _node_with_contents(
     `known_id` is the node where the slot last had them. `is_new`: the slot has not used the volume yet, and is the
     service's only one, or has a directory on `node`."""
     found = candidates(snapshot, in_slot(source, task.service_name, task.slot))
-    own = on_node(found, node.id, own=True)
+    own = contents_on_node(found, node.id, own=True)
     if own is not None and not own.is_empty and (is_new or own.is_standalone):
         return ""  # a user has restored it there, or the slot has no contents of its own yet
     for other in (each for each in found if each.is_own and not each.is_empty and each.node_id != node.id):
-        is_free = is_new and not other.is_standalone and not is_taken(snapshot, task, source, other.node_id)
+        is_free = (
+            is_new and not other.is_standalone and not is_used_by_other_slot(snapshot, task, source, other.node_id)
+        )
         if is_free or other.node_id == known_id:
             return other.node_id
     return ""
 
 
-def _written_on_server(snapshot: Snapshot, spec: TaskSpec) -> str:
+def _target_on_file_server(snapshot: Snapshot, spec: TaskSpec) -> str:
     """The target of a writable mount with a plugin, or a remote device such as `HOST:/PATH`. Empty if there is none."""
     for mount in spec.container.mounts:
         for volume in (mount.volume.spec, volume_named(snapshot, mount.source).spec):

@@ -47,12 +47,12 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import has_run, is_ended, is_live, is_wanted
 from orchestrator.core.store.task_table import SlotKey, slot_key
 
-SILENCE = 60.0  # seconds that a slot waits for a node that is down
-REBOOT = 900.0  # the same if its host has announced the shutdown; then it was switched off
+DOWN_NODE_TIMEOUT = 60.0  # seconds that a slot waits for a node that is down
+REBOOT_TIMEOUT = 900.0  # the same if its host has announced the shutdown; then it was switched off
 REPORT_DELAY = 30.0  # seconds in which a node reports a volume that the status of a task has named
 
 
-class Inherited(NamedTuple):
+class InheritedVolume(NamedTuple):
     """An anonymous volume that a slot's next task inherits, and the id of its node. The node may have been removed."""
 
     volume: AnonymousVolume
@@ -65,12 +65,12 @@ class Inherited(NamedTuple):
         return self.volume.name
 
 
-def written_by(task: Task) -> list[AnonymousVolume]:
+def volumes_with_data(task: Task) -> list[AnonymousVolume]:
     """The anonymous volumes with data that the task's status names. It ignores names that belong to another slot."""
     return [each for each in task.status.anonymous_volumes if belongs_to(task, each.name)]
 
 
-def holder_of(tasks: Sequence[Task]) -> Task | None:
+def task_holding_data(tasks: Sequence[Task]) -> Task | None:
     """The task that has the data of a slot, or had it last. During a start-first update, that is still the old task."""
     ran = [task for task in tasks if has_used_volumes(task) and not task.passed_over]
     return next(filter(is_wanted, ran), ran[-1] if ran else None)
@@ -78,7 +78,9 @@ def holder_of(tasks: Sequence[Task]) -> Task | None:
 
 def has_used_volumes(task: Task) -> bool:
     """Whether the task may have written to its volumes. A task may write, and be stopped before it is healthy."""
-    return has_run(task) or bool({each.name for each in written_by(task)} - {each.name for each in task.inherited})
+    return has_run(task) or bool(
+        {each.name for each in volumes_with_data(task)} - {each.name for each in task.inherited}
+    )
 
 
 def are_interchangeable(snapshot: Snapshot, service: Service) -> bool:
@@ -88,18 +90,20 @@ def are_interchangeable(snapshot: Snapshot, service: Service) -> bool:
     return has_interchangeable_replicas((main_of(snapshot, service.id) or service).spec)
 
 
-def is_of_database(service: Service, task: Task) -> bool:
+def is_database_task(service: Service, task: Task) -> bool:
     """Whether the task runs a database. Unlike `role_of`, this also uses the role that the task was created with."""
     return runs_database(task, service.spec, seen_ports(task))
 
 
-def _always_passes_on(service: Service, task: Task, volume: AnonymousVolume) -> bool:
-    return volume.writes == AnonymousVolume.WRITES_UNSPECIFIED or is_of_database(service, task)
+def _is_always_inherited(service: Service, task: Task, volume: AnonymousVolume) -> bool:
+    return volume.writes == AnonymousVolume.WRITES_UNSPECIFIED or is_database_task(service, task)
 
 
-def passes_on(snapshot: Snapshot, service: Service, holder: Task, volume: AnonymousVolume, spec: ServiceSpec) -> bool:
+def is_inherited(
+    snapshot: Snapshot, service: Service, holder: Task, volume: AnonymousVolume, spec: ServiceSpec
+) -> bool:
     """Whether a new task with this spec inherits this anonymous volume from the task `holder`."""
-    if _always_passes_on(service, holder, volume):
+    if _is_always_inherited(service, holder, volume):
         return True
     if holder.is_interchangeable or are_interchangeable(snapshot, service):
         return False
@@ -115,9 +119,9 @@ def may_leave_data(snapshot: Snapshot, task: Task) -> bool:
     """Whether a task has, or may still write, an anonymous volume that its slot's next task gets."""
     if not task.status.anonymous_volumes or (service := snapshot.services.get(task.service_id)) is None:
         return False
-    is_database = is_of_database(service, task)
+    is_database = is_database_task(service, task)
     if task.is_interchangeable and not is_database:
-        return any(_always_passes_on(service, task, each) for each in written_by(task))
+        return any(_is_always_inherited(service, task, each) for each in volumes_with_data(task))
     return any(
         each.name or (not each.has_image_files and holds_data(image_volume(each.target), is_database=is_database))
         for each in task.status.anonymous_volumes
@@ -140,9 +144,9 @@ def mark_interchangeable(snapshot: Snapshot, service: Service, wanted: Sequence[
     return list(map(Update, changed))
 
 
-def pass_over(tasks: Sequence[Task]) -> Iterator[Change]:
+def mark_abandoned_successors(tasks: Sequence[Task]) -> Iterator[Change]:
     """Marks the new tasks that were stopped before they replaced the old one, so that no task inherits their files."""
-    holder = holder_of(tasks) if len(tasks) > 1 else None
+    holder = task_holding_data(tasks) if len(tasks) > 1 else None
     if holder and is_wanted(holder) and (holder.status.anonymous_volumes or holder.status.changed_directories):
         for task in tasks[tasks.index(holder) + 1 :]:
             if not is_wanted(task) and has_used_volumes(task) and not task.passed_over:
@@ -151,46 +155,52 @@ def pass_over(tasks: Sequence[Task]) -> Iterator[Change]:
                 yield Update(marked)
 
 
-def of_slot(snapshot: Snapshot, service: Service, key: SlotKey) -> list[Inherited]:
+def inherited_by_slot(snapshot: Snapshot, service: Service, key: SlotKey) -> list[InheritedVolume]:
     """The anonymous volumes that the slot's next task inherits, including those of its sidecars."""
-    return [each for one in (service, *sidecars_of(snapshot, service.id)) for each in _of_one(snapshot, one, key)]
+    return [
+        each
+        for one in (service, *sidecars_of(snapshot, service.id))
+        for each in _inherited_without_sidecars(snapshot, one, key)
+    ]
 
 
-def of_task(snapshot: Snapshot, task: Task) -> list[Inherited]:
+def inherited_by_task(snapshot: Snapshot, task: Task) -> list[InheritedVolume]:
     service = snapshot.services.get(task.service_id)
-    return [] if service is None else of_slot(snapshot, service, slot_key(task))
+    return [] if service is None else inherited_by_slot(snapshot, service, slot_key(task))
 
 
-def of_service(snapshot: Snapshot, service: Service) -> Iterator[Inherited]:
+def required_by_service(snapshot: Snapshot, service: Service) -> Iterator[InheritedVolume]:
     """The anonymous volumes that keep the service's slots on their nodes, if a node reports them. Without sidecars."""
     for key, _ in snapshot.tasks.slots(service.id) if has_anonymous_data(snapshot, service) else ():
         yield from (
-            each for each in _of_one(snapshot, service, key) if each.binds and snapshot.nodes.with_contents(each.name)
+            each
+            for each in _inherited_without_sidecars(snapshot, service, key)
+            if each.binds and snapshot.nodes.with_contents(each.name)
         )
 
 
-def binding(snapshot: Snapshot, service: Service, key: SlotKey) -> list[Inherited]:
+def required_by_slot(snapshot: Snapshot, service: Service, key: SlotKey) -> list[InheritedVolume]:
     """The anonymous volumes that keep the slot on their node, including those of its sidecars."""
-    return [each for each in of_slot(snapshot, service, key) if each.binds]
+    return [each for each in inherited_by_slot(snapshot, service, key) if each.binds]
 
 
-def _of_one(snapshot: Snapshot, service: Service, key: SlotKey) -> Iterator[Inherited]:
+def _inherited_without_sidecars(snapshot: Snapshot, service: Service, key: SlotKey) -> Iterator[InheritedVolume]:
     tasks = snapshot.tasks.in_slot(service.id, key)
     has_any = service.predecessor_id or any(task.status.anonymous_volumes for task in tasks)
     if not has_any or not keeps_anonymous_volumes(service.spec):
         return
-    holder, taken = holder_of(tasks), set[str]()
+    holder, taken = task_holding_data(tasks), set[str]()
     upcoming = tasks[-1] if tasks and tasks[-1] is not holder and is_live(tasks[-1]) else None
     revision = snapshot.revisions.get(upcoming.revision_id) if upcoming is not None else None
     replaced = _replaced_targets(snapshot, service, holder or upcoming or Task())
-    for volume in written_by(holder or Task()):
-        if holder is not None and passes_on(snapshot, service, holder, volume, (revision or service).spec):
+    for volume in volumes_with_data(holder or Task()):
+        if holder is not None and is_inherited(snapshot, service, holder, volume, (revision or service).spec):
             moved = snapshot.volumes.by_name(volume.name) or Volume()
             binds = not volume.is_unused and volume.target not in replaced
             taken.add(volume.target)
-            yield Inherited(volume, moved.home.node_id or holder.node_id, holder, binds)
+            yield InheritedVolume(volume, moved.home.node_id or holder.node_id, holder, binds)
     if upcoming is not None and not has_used_volumes(upcoming):
-        found = _taken_back(snapshot, service, tasks, is_first=holder is None)
+        found = _restored_by_rollback(snapshot, service, tasks, is_first=holder is None)
         yield from (each for each in found if each.volume.target not in taken | replaced)
 
 
@@ -204,7 +214,9 @@ def _replaced_targets(snapshot: Snapshot, service: Service, task: Task) -> set[s
     return set(map(normpath, targets))
 
 
-def _taken_back(snapshot: Snapshot, service: Service, tasks: Sequence[Task], *, is_first: bool) -> list[Inherited]:
+def _restored_by_rollback(
+    snapshot: Snapshot, service: Service, tasks: Sequence[Task], *, is_first: bool
+) -> list[InheritedVolume]:
     """The set-aside anonymous volumes that a rollback gives back to the last of a slot's `tasks`.
 
     These are the last volumes of the revision to which the rollback returns, or of the removed service that it has
@@ -216,14 +228,14 @@ def _taken_back(snapshot: Snapshot, service: Service, tasks: Sequence[Task], *, 
         return []
     owner_id = service.predecessor_id if is_recreated else service.id
     found: list[tuple[Node, SetAsideVolume]] = []
-    for node in snapshot.nodes.with_anonymous(owner_id):
+    for node in snapshot.nodes.with_anonymous_volumes(owner_id):
         for each in node.set_aside if task.slot or node.id == task.node_id else ():
             owner = owner_of_anonymous(each.volume.name)
             is_last = bool(each.service_name) if is_recreated else each.revision_id == task.revision_id
             is_of_slot = owner is not None and (owner.service_id, owner.slot) == (owner_id, task.slot)
             if is_last and is_of_slot and each.volume.name not in node.discarded:
                 found.append((node, each))
-    newest: dict[str, Inherited] = {}
+    newest: dict[str, InheritedVolume] = {}
     for node, each in sorted(found, key=lambda pair: pair[1].task_index):
         volume = deepcopy(each.volume)
         volume.taken_by = service.id
@@ -231,11 +243,13 @@ def _taken_back(snapshot: Snapshot, service: Service, tasks: Sequence[Task], *, 
             node_id=node.id, slot=task.slot, status=TaskStatus(state=TASK_STATE_SHUTDOWN, recorded_at=each.since)
         )
         moved = snapshot.volumes.by_name(volume.name) or Volume()
-        newest[volume.target] = Inherited(volume, moved.home.node_id or node.id, ended, is_recreated and each.binds)
+        newest[volume.target] = InheritedVolume(
+            volume, moved.home.node_id or node.id, ended, is_recreated and each.binds
+        )
     return list(newest.values())
 
 
-def not_passed_on(snapshot: Snapshot, service: Service) -> Iterator[str]:
+def names_not_inherited(snapshot: Snapshot, service: Service) -> Iterator[str]:
     """The names of the anonymous volumes that the service's next tasks are not meant to inherit.
 
     Their tasks may still run. This leaves out the volumes that a task would have inherited if their node had been
@@ -243,14 +257,14 @@ def not_passed_on(snapshot: Snapshot, service: Service) -> Iterator[str]:
     for key, tasks in snapshot.tasks.slots(service.id):
         named: dict[str, bool] = {}
         for task in tasks:
-            for each in written_by(task):
-                named[each.name] = named.get(each.name, False) or _always_passes_on(service, task, each)
+            for each in volumes_with_data(task):
+                named[each.name] = named.get(each.name, False) or _is_always_inherited(service, task, each)
         if not all(named.values()):
-            passing = {each.name for each in _of_one(snapshot, service, key) if each.holder.id}
+            passing = {each.name for each in _inherited_without_sidecars(snapshot, service, key) if each.holder.id}
             yield from (name for name, is_lasting in named.items() if not is_lasting and name not in passing)
 
 
-def unneeded_among(snapshot: Snapshot, node: Node, names: Iterable[str]) -> set[str]:
+def unneeded_volume_names(snapshot: Snapshot, node: Node, names: Iterable[str]) -> set[str]:
     """The anonymous volumes among `names` that are discarded or set aside on the node, or whose service is removed.
 
     A drain does not move them, and `discarding` removes their `Volume` objects. Both use this function, or each would
@@ -263,14 +277,14 @@ def unneeded_among(snapshot: Snapshot, node: Node, names: Iterable[str]) -> set[
     }
     if found:  # a rollback may wait for some
         recreated = (service for service in snapshot.services if service.predecessor_id and not service.removing)
-        found.difference_update(each.name for service in recreated for each in of_service(snapshot, service))
+        found.difference_update(each.name for service in recreated for each in required_by_service(snapshot, service))
     return found
 
 
-def ending_with_tasks(snapshot: Snapshot, node: Node) -> set[str]:
+def names_set_aside_on_stop(snapshot: Snapshot, node: Node) -> set[str]:
     """The names of the anonymous volumes that will be set aside when the node's tasks stop."""
     owners = {task.service_id for task in snapshot.tasks.on_node(node.id) if task.status.anonymous_volumes}
-    return {name for each in map(snapshot.services.get, owners) if each for name in not_passed_on(snapshot, each)}
+    return {name for each in map(snapshot.services.get, owners) if each for name in names_not_inherited(snapshot, each)}
 
 
 def _is_mounted(snapshot: Snapshot, name: str) -> bool:
@@ -284,7 +298,7 @@ def has_anonymous_data(snapshot: Snapshot, service: Service) -> bool:
     owners = (
         id_ for each in (service, *sidecars_of(snapshot, service.id)) for id_ in (each.id, each.predecessor_id) if id_
     )
-    return any(map(snapshot.nodes.with_anonymous, owners))
+    return any(map(snapshot.nodes.with_anonymous_volumes, owners))
 
 
 def written_path(snapshot: Snapshot, service: Service) -> str:
@@ -292,8 +306,8 @@ def written_path(snapshot: Snapshot, service: Service) -> str:
 
     It also looks at earlier tasks, because a program may write only when it stops."""
     for one in (service, *sidecars_of(snapshot, service.id)):
-        if snapshot.nodes.with_anonymous(one.id) and keeps_anonymous_volumes(one.spec):
-            slots = [(holder_of(tasks) or Task(), tasks) for _, tasks in snapshot.tasks.slots(one.id)]
+        if snapshot.nodes.with_anonymous_volumes(one.id) and keeps_anonymous_volumes(one.spec):
+            slots = [(task_holding_data(tasks) or Task(), tasks) for _, tasks in snapshot.tasks.slots(one.id)]
             gets_image = any(is_wanted(holder) and has_other_image(snapshot, holder, one.spec) for holder, _ in slots)
             for holder, tasks in slots:
                 paths = {
@@ -304,30 +318,32 @@ def written_path(snapshot: Snapshot, service: Service) -> str:
                 written = {
                     each.target
                     for task in tasks
-                    for each in written_by(task)
-                    if not task.passed_over and _always_passes_on(one, task, each)
+                    for each in volumes_with_data(task)
+                    if not task.passed_over and _is_always_inherited(one, task, each)
                 }
-                for each in written_by(holder):
+                for each in volumes_with_data(holder):
                     is_replaced = gets_image and each.writes == AnonymousVolume.WRITES_AT_START
-                    if not is_replaced and passes_on(snapshot, one, holder, each, one.spec):
+                    if not is_replaced and is_inherited(snapshot, one, holder, each, one.spec):
                         written.add(each.target)
                 if found := paths & written:
                     return min(found)
     return ""
 
 
-def awaited(snapshot: Snapshot, task: Task, now: float) -> list[Inherited]:
+def awaited_volumes(snapshot: Snapshot, task: Task, now: float) -> list[InheritedVolume]:
     """The anonymous volumes without which the task must not start."""
-    return [each for each in of_task(snapshot, task) if each.binds and now < awaited_until(snapshot, each)]
+    return [each for each in inherited_by_task(snapshot, task) if each.binds and now < awaited_until(snapshot, each)]
 
 
-def awaited_until(snapshot: Snapshot, each: Inherited) -> float:
+def awaited_until(snapshot: Snapshot, each: InheritedVolume) -> float:
     """The wall-clock time from which a slot may start without the volume."""
     node = snapshot.nodes.get(each.node_id)
     if node is None:
         return 0.0
     if node.status.state == NODE_STATE_DOWN:
-        return seconds_of(node.status.since) + (REBOOT if node.status.cause == NODE_CAUSE_SHUT_DOWN else SILENCE)
+        return seconds_of(node.status.since) + (
+            REBOOT_TIMEOUT if node.status.cause == NODE_CAUSE_SHUT_DOWN else DOWN_NODE_TIMEOUT
+        )
     if is_ended(each.holder) and node.id == each.holder.node_id and _was_removed(node, each.name):
         return seconds_of(each.holder.status.recorded_at) + REPORT_DELAY
     return inf
@@ -345,4 +361,4 @@ def _was_removed(node: Node, name: str) -> bool:
 def misses_data(snapshot: Snapshot, task: Task, now: float) -> bool:
     """Whether the task was placed without an anonymous volume of its slot, because the managers learned of it later."""
     names = {each.name for each in task.inherited}
-    return any(each.holder.id != task.id and each.name not in names for each in awaited(snapshot, task, now))
+    return any(each.holder.id != task.id and each.name not in names for each in awaited_volumes(snapshot, task, now))

@@ -59,7 +59,7 @@ class Companions(NamedTuple):
     taken: frozenset[str] = frozenset()  # the ids of the nodes where replicas of a database have their volumes
 
     @property
-    def home_of_replicas(self) -> str:
+    def node_of_shared_files(self) -> str:
         """The id of the node with the files that a service's replicas share. Empty if other services share them too."""
         return self.linked.last_node if len(self.linked.ids) == 1 else ""
 
@@ -81,7 +81,7 @@ class Companions(NamedTuple):
 
 
 @dataclass
-class _Facts:
+class _ServiceFacts:
     """Caches the volumes, constraints and tasks of a service, because all that share its volumes ask for them."""
 
     snapshot: Snapshot
@@ -140,7 +140,7 @@ class _Facts:
 class _Group:
     """Services with some of their volumes. It caches totals, because each service asks where all the others run."""
 
-    def __init__(self, services: Mapping[str, _Facts], volumes: set[str]) -> None:
+    def __init__(self, services: Mapping[str, _ServiceFacts], volumes: set[str]) -> None:
         self.services, self.volumes = services, volumes
 
     def located(self, without: Collection[str] = (), without_volumes: Collection[str] = ()) -> Services:
@@ -169,7 +169,7 @@ class _Group:
     def has_copies(self) -> bool:
         return any(each.has_copies for each in self.services.values())
 
-    def _members(self, ids: Iterable[str]) -> list[_Facts]:
+    def _members(self, ids: Iterable[str]) -> list[_ServiceFacts]:
         return [self.services[id_] for id_ in ids if id_ in self.services]
 
     @cached_property
@@ -206,17 +206,17 @@ class _Group:
         return Counter(node_id for each in self.services.values() for node_id in each.homes)
 
 
-class _Sharing:
+class _MountIndex:
     """An index of the services that mount each volume. It includes those that releases of `stacks` will soon create."""
 
     def __init__(self, snapshot: Snapshot, stacks: Iterable[str] = ()) -> None:
         self._snapshot = snapshot
-        self._unwritten = list(_unwritten(snapshot, stacks))
+        self._unwritten = list(_services_to_be_created(snapshot, stacks))
         self._unlisted: dict[str, list[Service]] = {}  # by volume; the table's index of mounts lacks them
         for service in (*self._unwritten, *snapshot.services.being_removed()):
             for name in _shared_names(snapshot, service.spec):
                 self._unlisted.setdefault(name, []).append(service)
-        self._facts: dict[str, _Facts] = {}  # by service id
+        self._facts: dict[str, _ServiceFacts] = {}  # by service id
         self._users: dict[str, list[Service]] = {}
         self._mounters: dict[str, set[str]] = {}
         self._using: dict[frozenset[str], _Group] = {}
@@ -224,9 +224,9 @@ class _Sharing:
         self._with_copies: dict[str, _Group] = {}
         self._beside: dict[tuple[str, _Group], tuple[Services, frozenset[Constraint]]] = {}
 
-    def of(self, service: Service) -> _Facts:
+    def of(self, service: Service) -> _ServiceFacts:
         if service.id not in self._facts:
-            self._facts[service.id] = _Facts(self._snapshot, service)
+            self._facts[service.id] = _ServiceFacts(self._snapshot, service)
         return self._facts[service.id]
 
     def users(self, name: str) -> list[Service]:
@@ -260,7 +260,7 @@ class _Sharing:
                 self._linked |= dict.fromkeys(group.services, group)
         return group
 
-    def copied_beside(self, stack: str, linked: _Group) -> tuple[Services, frozenset[Constraint]]:
+    def other_services_with_copies(self, stack: str, linked: _Group) -> tuple[Services, frozenset[Constraint]]:
         """The stack's services outside `linked` whose volumes have copies, and their constraints."""
         if (stack, linked) not in self._beside:
             copied, own = self._copied(stack), linked.services
@@ -293,7 +293,7 @@ class _Sharing:
 def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapping[str, Companions]:
     """For the id of each revision, the services whose node its tasks should share because of their volumes."""
     wanted = [(revision, _shared_names(snapshot, revision.spec)) for revision in revisions]
-    sharing = _Sharing(snapshot, {revision.spec.labels.get(STACK_LABEL, "") for revision, names in wanted if names})
+    sharing = _MountIndex(snapshot, {revision.spec.labels.get(STACK_LABEL, "") for revision, names in wanted if names})
     return {
         revision.id: _companions(snapshot, revision, sharing) if names else Companions() for revision, names in wanted
     }
@@ -306,13 +306,13 @@ def linked_services(snapshot: Snapshot, service: Service) -> list[Service]:
 
 def linked_groups(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[list[Service]]:
     """Yields each group of services that share volumes with one of `services`, once. A group has at least two."""
-    sharing = _Sharing(snapshot)
+    sharing = _MountIndex(snapshot)
     for group in dict.fromkeys(sharing.linked_to(snapshot.services.get(each.id) or each) for each in services):
         if len(group.services) > 1:
             yield [snapshot.services[id_] for id_ in sorted(group.services) if id_ in snapshot.services]
 
 
-def _unwritten(snapshot: Snapshot, stacks: Iterable[str]) -> Iterator[Service]:
+def _services_to_be_created(snapshot: Snapshot, stacks: Iterable[str]) -> Iterator[Service]:
     """Stand-ins for the services that releases are about to create. A large release takes several transactions."""
     for release in (each for stack in stacks for each in snapshot.releases.named(stack)):
         if release.state != RELEASE_STATE_PENDING:
@@ -322,19 +322,23 @@ def _unwritten(snapshot: Snapshot, stacks: Iterable[str]) -> Iterator[Service]:
                 yield Service(id=spec.name, spec=spec)
 
 
-def _companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _Sharing) -> Companions:
+def _companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _MountIndex) -> Companions:
     own = snapshot.services.get(revision.service_id) or Service(id=revision.service_id, spec=revision.spec)
     direct = sharing.using(_shared_names(snapshot, revision.spec), own.id).located(without=[own.id])
     linked = sharing.linked_to(own)  # not the revision, because scaling does not change that
-    together = linked.located() if len(linked.services) > 1 else _replicas(snapshot, own, linked)
+    together = linked.located() if len(linked.services) > 1 else _locate_replicas(snapshot, own, linked)
     stack = own.spec.labels.get(STACK_LABEL)
     is_copied = linked.has_copies and not sharing.of(own).is_member
-    copied = sharing.copied_beside(stack, linked) if stack and is_copied else (Services(), frozenset[Constraint]())
+    copied = (
+        sharing.other_services_with_copies(stack, linked)
+        if stack and is_copied
+        else (Services(), frozenset[Constraint]())
+    )
     taken = frozenset(node_id for _, node_id in exclusive_places(snapshot, own))
     return Companions(direct, together, linked.constraints() if together.ids else frozenset(), *copied, taken)
 
 
-def _replicas(snapshot: Snapshot, service: Service, alone: _Group) -> Services:
+def _locate_replicas(snapshot: Snapshot, service: Service, alone: _Group) -> Services:
     """The service itself, if new replicas must join the node of its volumes. Empty if these are on several nodes."""
     if not (alone.volumes and wants_one_node(snapshot, service)):
         return Services()

@@ -87,7 +87,7 @@ def candidates(snapshot: Snapshot, name: str, *, also: str = "") -> list[Candida
 def _contents(snapshot: Snapshot, name: str, *, without: set[str]) -> Iterator[Candidate]:
     for node in sorted(snapshot.nodes.with_contents(name), key=lambda node: node.id):
         if node.id not in without:
-            yield from reported_in(snapshot, node, name)
+            yield from cached_contents_reported_by(snapshot, node, name)
     volume = snapshot.table(kinds.VOLUME).by_name(name)
     if volume is not None and volume.spec.backups.target and volume.backup.HasField("contents_at"):
         backup = volume.backup
@@ -95,15 +95,15 @@ def _contents(snapshot: Snapshot, name: str, *, without: set[str]) -> Iterator[C
             yield Candidate(backup.newest if backup.HasField("newest") else Contents(contents_at=backup.contents_at))
 
 
-def nodes_with(snapshot: Snapshot, name: str) -> list[Node]:
+def nodes_reporting_volume(snapshot: Snapshot, name: str) -> list[Node]:
     """The nodes that report a volume of this name, except for `ignored_nodes`."""
     ignored = ignored_nodes(snapshot, name)
     return [node for node in snapshot.nodes.with_volume(name) if node.id not in ignored]
 
 
-def not_given(snapshot: Snapshot, name: str) -> set[str]:
+def nodes_never_given_volume(snapshot: Snapshot, name: str) -> set[str]:
     """The ids of the nodes that report the volume, although the managers never assigned it or a copy to them."""
-    ids = set(snapshot.nodes.ids_not_given(name))
+    ids = set(snapshot.nodes.ids_with_unassigned_volume(name))
     volume = snapshot.table(kinds.VOLUME).by_name(name) if ids else None
     return ids if volume is None else ids - copy_holders(volume)  # their records follow with their next reports
 
@@ -113,7 +113,7 @@ def ignored_nodes(snapshot: Snapshot, name: str) -> set[str]:
 
     These are the nodes to which they never assigned the volume. Empty unless an assigned node has files in the volume,
     or a task that mounts it."""
-    ids = not_given(snapshot, name)
+    ids = nodes_never_given_volume(snapshot, name)
     given = _contents(snapshot, name, without=ids) if ids else ()
     return ids if any(not each.is_empty or _has_task(snapshot, each.node_id, name) for each in given) else set()
 
@@ -139,7 +139,7 @@ class _Reports:
 _REPORTS: WeakKeyDictionary[NodeTable, dict[str, dict[str, _Reports]]] = WeakKeyDictionary()  # by node id and name
 
 
-def reported_by(node: Node, name: str) -> Iterator[Candidate]:
+def contents_reported_by(node: Node, name: str) -> Iterator[Candidate]:
     """The node's own volume of this name, and its copy. A truncated report may lack their versions."""
     description = node.description
     reports = _Reports(
@@ -150,10 +150,10 @@ def reported_by(node: Node, name: str) -> Iterator[Candidate]:
     return _candidates_in(reports, node, name)
 
 
-def reported_in(snapshot: Snapshot, node: Node, name: str) -> Iterator[Candidate]:
+def cached_contents_reported_by(snapshot: Snapshot, node: Node, name: str) -> Iterator[Candidate]:
     """Like `contents_reported_by`, but it indexes the node's reports once. A drain asks about all volumes of a node."""
     if snapshot.nodes.get(node.id) is not node:
-        return reported_by(node, name)
+        return contents_reported_by(node, name)
     known = _REPORTS.setdefault(snapshot.nodes, {})
     if node.id not in known:
         by_name = defaultdict[str, _Reports](_Reports)
@@ -179,12 +179,12 @@ def _candidates_in(reports: _Reports, node: Node, name: str) -> Iterator[Candida
     return (Candidate(each, node, None if is_copy else used) for is_copy, each in sorted(by_kind.items()))
 
 
-def on_node(found: Sequence[Candidate], node_id: str, *, own: bool) -> Candidate | None:
+def contents_on_node(found: Sequence[Candidate], node_id: str, *, own: bool) -> Candidate | None:
     """The node's own volume among `found` if `own` is true, and otherwise its copy. None if it has none."""
     return next((each for each in found if each.node_id == node_id and each.is_own == own), None)
 
 
-def rivals(ours: Contents, found: Sequence[Candidate]) -> list[Candidate]:
+def conflicting_contents(ours: Contents, found: Sequence[Candidate]) -> list[Candidate]:
     """The candidates that conflict with `ours`: newer or diverged ones."""
     return [
         each
@@ -195,10 +195,10 @@ def rivals(ours: Contents, found: Sequence[Candidate]) -> list[Candidate]:
 
 def is_current(candidate: Candidate, found: Sequence[Candidate]) -> bool:
     """Whether the candidate is up to date: no other in `found` is newer or has diverged, and no node has taken over."""
-    return not rivals(candidate.contents, found) and not versions.is_left_behind(candidate.contents)
+    return not conflicting_contents(candidate.contents, found) and not versions.is_left_behind(candidate.contents)
 
 
-def best_first(found: Sequence[Candidate]) -> list[Candidate]:
+def sort_newest_first(found: Sequence[Candidate]) -> list[Candidate]:
     """Sorts candidates by how many others they contain or supersede, then by position in their history and date."""
 
     def beaten(one: Candidate) -> tuple[int, int, float]:
@@ -260,7 +260,7 @@ def may_conflict(snapshot: Snapshot, name: str, also: str = "") -> bool:
     """Whether any contents of the volume have a version history, without which there can be no conflict.
 
     This is a quick check for volumes that thousands of nodes have."""
-    volume, related = snapshot.table(kinds.VOLUME).by_name(name), snapshot.nodes.with_history(name)
+    volume, related = snapshot.table(kinds.VOLUME).by_name(name), snapshot.nodes.with_volume_history(name)
     ignored = ignored_nodes(snapshot, name) - {also} if related else set()
     return any(node.id not in ignored for node in related) or (volume is not None and volume.backup.HasField("newest"))
 
@@ -271,7 +271,11 @@ def conflict_on(snapshot: Snapshot, name: str, node: Node) -> ContentsConflict |
         return None
     found, volume = candidates(snapshot, name, also=node.id), snapshot.volumes.on_node(name, node.id)
     is_primary = volume is not None and volume.home.node_id == node.id
-    chosen = adopted_contents(volume, found) if volume is not None and is_primary else on_node(found, node.id, own=True)
+    chosen = (
+        adopted_contents(volume, found)
+        if volume is not None and is_primary
+        else contents_on_node(found, node.id, own=True)
+    )
     ours = Contents()
     if chosen is not None:
         ours.CopyFrom(chosen.contents)
@@ -281,13 +285,13 @@ def conflict_on(snapshot: Snapshot, name: str, node: Node) -> ContentsConflict |
             ours.version.CopyFrom(versions.on_primary(ours.version, volume, epoch))
         ours.volume_id, ours.generation = volume.id, max(ours.generation, volume.home.generation)
         ours.ClearField("contents_at")
-    better = rivals(ours, [each for each in found if each is not chosen])
+    better = conflicting_contents(ours, [each for each in found if each is not chosen])
     return ContentsConflict(node_name(node), ours, chosen, better) if better or versions.is_left_behind(ours) else None
 
 
 def adopted_contents(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
     """The contents that the volume's primary node uses, or is about to use. None: an empty volume."""
-    own, copy = (on_node(found, volume.home.node_id, own=is_own) for is_own in (True, False))
+    own, copy = (contents_on_node(found, volume.home.node_id, own=is_own) for is_own in (True, False))
     with suppress(FailedPrecondition):  # the agent says that its copy is gone
         source = versions.choose(volume, own.contents if own else None, copy.contents if copy else None)
         return (

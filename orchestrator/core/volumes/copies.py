@@ -14,7 +14,7 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.names import DISK_FULL
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Service, Volume
 
-from orchestrator.core.queries.node_filters import Demand, Refusals, whole_demand
+from orchestrator.core.queries.node_filters import Demand, Refusals, full_demand
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import zone_of
 from orchestrator.core.volumes.homes import copies_of, possible_users, users_of, volume_sets
@@ -22,7 +22,7 @@ from orchestrator.core.volumes.homes import copies_of, possible_users, users_of,
 DOWN_GRACE_PERIOD = 600.0  # seconds that a node with a copy may be down before another node gets one
 
 
-class Chosen(NamedTuple):
+class ChosenCopyNodes(NamedTuple):
     nodes: Sequence[str]
     wake_at: float | None = None  # when to choose again even if nothing changes
 
@@ -80,7 +80,7 @@ def _precedence(volume: Volume) -> tuple[int, bool, str]:
     return -volume.spec.copies.count, not volume.copies, volume.id
 
 
-def choose_copies(snapshot: Snapshot, volume: Volume, now: float, known: Demands | None = None) -> Chosen:
+def choose_copies(snapshot: Snapshot, volume: Volume, now: float, known: Demands | None = None) -> ChosenCopyNodes:
     """The nodes that should hold copies of the volume. `now` is the wall-clock time."""
     wanted, primary = volume.spec.copies.count, volume.home.node_id
     present = [copy.node_id for copy in volume.copies if copy.node_id in snapshot.nodes and copy.node_id != primary]
@@ -91,7 +91,7 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float, known: Demands
     if len(complete.intersection(chosen)) < wanted:  # the old copies stay until the new ones are complete
         chosen += [copy.node.id for copy in copies if copy.node.id in present and copy.node.id not in chosen]
     returns = (awaited_until(snapshot.nodes[node_id]) for node_id in present)
-    return Chosen(sorted(chosen), min((at for at in returns if now < at < float("inf")), default=None))
+    return ChosenCopyNodes(sorted(chosen), min((at for at in returns if now < at < float("inf")), default=None))
 
 
 class _CopyChoice:
@@ -141,10 +141,12 @@ class _CopyChoice:
         return False
 
     def _others(self) -> list[Node]:
-        return rank(self._snapshot, self._volume, {self._volume.home.node_id, *self._present}, self._known)
+        return rank_copy_nodes(self._snapshot, self._volume, {self._volume.home.node_id, *self._present}, self._known)
 
 
-def rank(snapshot: Snapshot, volume: Volume, without: Collection[str], known: Demands | None = None) -> list[Node]:
+def rank_copy_nodes(
+    snapshot: Snapshot, volume: Volume, without: Collection[str], known: Demands | None = None
+) -> list[Node]:
     """The nodes that can receive the volume, best first.
 
     The best nodes can run its tasks and those of its copy set, hold copies of the tasks' other volumes, and have the
@@ -157,7 +159,7 @@ def rank(snapshot: Snapshot, volume: Volume, without: Collection[str], known: De
     return sorted(nodes, key=lambda node: (not can_run(node, demands), node.id in unfit_for_set))
 
 
-def siblings(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
+def sibling_volumes(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
     """The other volumes of the services that use this one. A task needs them all on one node."""
     return [snapshot.volumes[id_] for id_ in sorted(Demands().sibling_ids(snapshot, volume))]
 
@@ -180,7 +182,7 @@ def demand_on(snapshot: Snapshot, service: Service) -> Demand:
     """What the service's tasks need from a node that holds a copy.
 
     Keys and plugins are left out: a node lacks those for a moment after it starts, which must not move its copies."""
-    return replace(whole_demand(snapshot, service.id, service.spec.task), key=None, plugins=())
+    return replace(full_demand(snapshot, service.id, service.spec.task), key=None, plugins=())
 
 
 def can_run(node: Node, demands: Sequence[Demand]) -> bool:

@@ -15,11 +15,11 @@ from swarm.v1.types_pb2 import TASK_CAUSE_AWAITS_DATA, Node, UsedVolume, Volume
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.anonymous import ending_with_tasks, unneeded_among
+from orchestrator.core.volumes.anonymous import names_set_aside_on_stop, unneeded_volume_names
 from orchestrator.core.volumes.directories import directories_on
 from orchestrator.core.volumes.groups import MOVES, Cause, Group, GroupedVolume, groups_of, is_superseded
 from orchestrator.core.volumes.room import Rooms
-from orchestrator.core.volumes.slot_data import in_place_of, tasks_of_slot
+from orchestrator.core.volumes.slot_data import placeholder_task, tasks_of_slot
 from orchestrator.core.volumes.slots import has_no_files
 from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Users
@@ -59,12 +59,12 @@ def departures(snapshot: Snapshot, node: Node) -> list[Departure]:
     It includes the directories of the host that bind slots."""
     users, found = Users(snapshot), []
     rooms = Rooms(snapshot, users)
-    for group, causes in drained_groups(snapshot, users, node, names_on(snapshot, users, node)):
-        has_begun = all(move_of(snapshot, name, node) for name in group.names)
+    for group, causes in drained_groups(snapshot, users, node, volume_names_on(snapshot, users, node)):
+        has_begun = all(moving_volume(snapshot, name, node) for name in group.names)
         obstacle = MOVES if has_begun or any(causes) else _find_target(Targets(snapshot, users, group, rooms), rooms)
         for member, cause in zip(group.members, causes, strict=True):
             services = sorted({user.service.spec.name for user in member.users if user.is_kept})
-            moving = move_of(snapshot, member.name, node)
+            moving = moving_volume(snapshot, member.name, node)
             found.append(Departure(member.name, MOVES if moving else cause or obstacle, services, moving))
     bound = {str(each): each.service.spec.name for each in directories_on(snapshot, node.id)}
     found += (Departure(name, control.STAY_CAUSE_DIRECTORY, [service]) for name, service in bound.items())
@@ -93,19 +93,21 @@ def is_dispensable(snapshot: Snapshot, group: Group) -> bool:
 
     False if a task waits for them, or if a volume in use has a primary node, because tasks run only there."""
     volumes = (snapshot.volumes.on_node(name, group.node.id) or Volume() for name in group.names)
-    tasks = (task for user in group.users for task in tasks_of_slot(snapshot, in_place_of(user.service, user.slot)))
+    tasks = (
+        task for user in group.users for task in tasks_of_slot(snapshot, placeholder_task(user.service, user.slot))
+    )
     is_awaited = any(is_live(task) and task.status.cause == TASK_CAUSE_AWAITS_DATA for task in tasks)
     holds_tasks = is_awaited or (not group.is_idle and any(volume.home.node_id for volume in volumes))
     return not holds_tasks and all(has_no_files(snapshot, group.node, name) for name in group.names)
 
 
-def move_of(snapshot: Snapshot, name: str, node: Node) -> Volume | None:
+def moving_volume(snapshot: Snapshot, name: str, node: Node) -> Volume | None:
     """The stored `Volume` of this name, if it is moving away from the node. Otherwise None."""
     volume = snapshot.volumes.on_node(name, node.id)
     return volume if volume is not None and volume.home.node_id == node.id and volume.home.next_node_id else None
 
 
-def names_on(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
+def volume_names_on(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
     """The names of the node's volumes. They include those of its tasks, as its report may be late or truncated."""
     names = {used.name for used in node.description.used_volumes}
     names.update(volume.spec.name for volume in snapshot.volumes.with_primary(node.id))
@@ -115,7 +117,7 @@ def names_on(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
             for name in users.names_of(*owner)
             if name not in names and any(user.node_id == node.id and user.is_kept for user in users.of(name))
         )
-    return sorted(names - unneeded_among(snapshot, node, names) - ending_with_tasks(snapshot, node))
+    return sorted(names - unneeded_volume_names(snapshot, node, names) - names_set_aside_on_stop(snapshot, node))
 
 
 def _why_stays(snapshot: Snapshot, member: GroupedVolume, used: UsedVolume) -> Cause:
@@ -134,7 +136,7 @@ def _why_stays(snapshot: Snapshot, member: GroupedVolume, used: UsedVolume) -> C
 def _find_target(targets: Targets, rooms: Rooms) -> Cause:
     """Reserves room on the first node that can take the volumes, and returns `MOVES`. Else returns why none can."""
     cause = control.STAY_CAUSE_NO_TARGET
-    for node in sorted(targets.able(), key=lambda each: each.id):
+    for node in sorted(targets.eligible_nodes(), key=lambda each: each.id):
         if targets.taken_name(node):
             cause = cause if cause == control.STAY_CAUSE_NO_ROOM else control.STAY_CAUSE_NAME_TAKEN
         elif targets.why_full(node):

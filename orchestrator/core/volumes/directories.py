@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, Mount, Service, SlotData, Task
 
 from orchestrator.core.queries.pods import sidecars_of
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.slot_data import data_of, data_of_service, in_place_of
+from orchestrator.core.volumes.slot_data import data_of, data_of_service, placeholder_task
 
 
 class Directory(NamedTuple):
@@ -34,7 +34,7 @@ def directories_of(snapshot: Snapshot, task: Task) -> Iterator[Directory]:
     own = snapshot.services.get(task.service_id)
     for service in (own, *sidecars_of(snapshot, own.id)) if own is not None and task.slot else ():
         if data_mounts(service):
-            found = data_of(snapshot, in_place_of(service, task.slot))
+            found = data_of(snapshot, placeholder_task(service, task.slot))
             yield from (Directory(service, each) for each in found if binds_slot(service, each))
 
 

@@ -16,9 +16,9 @@ from swarm.v1.types_pb2 import Node, Volume
 
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import anonymous_volumes
-from orchestrator.core.volumes.anonymous import unneeded_among
-from orchestrator.core.volumes.homes import is_gone, users_of
-from orchestrator.core.volumes.setting_aside import SetAside, surplus
+from orchestrator.core.volumes.anonymous import unneeded_volume_names
+from orchestrator.core.volumes.homes import is_missing_on_primary, users_of
+from orchestrator.core.volumes.setting_aside import SetAside, surplus_volumes
 
 MAX_UNREPORTED = 32  # removed services of which a node reports no volume yet; the oldest go first
 
@@ -32,19 +32,19 @@ def discard_volumes(snapshot: Snapshot, now: float) -> Iterator[Change]:
     if not (removed or removing):
         return
     mounted = {each.source for one in snapshot.services if not one.removing for each in volume_mounts(one.spec.task)}
-    gone = {*removing, *(id_ for node in snapshot.nodes.with_anonymous() for id_ in node.removed_services)}
+    gone = {*removing, *(id_ for node in snapshot.nodes.with_anonymous_volumes() for id_ in node.removed_services)}
     for volume in snapshot.volumes:
         if volume.spec.name not in mounted and _is_abandoned(snapshot, volume, gone):
             yield Remove(kinds.VOLUME, volume.id)
-    yield from _tell_nodes(snapshot, removed, mounted, now)
+    yield from _update_node_lists(snapshot, removed, mounted, now)
 
 
 def _removing_by_node(snapshot: Snapshot, removing: Sequence[str]) -> dict[str, list[str]]:
     """For each node with anonymous volumes, the ids of the services in `removing` that have some there."""
-    removed: dict[str, list[str]] = {node.id: [] for node in snapshot.nodes.with_anonymous()}
+    removed: dict[str, list[str]] = {node.id: [] for node in snapshot.nodes.with_anonymous_volumes()}
     for service_id in removing:
         writing = {task.node_id for task in snapshot.tasks.of_service(service_id) if task.status.anonymous_volumes}
-        for node_id in writing.union(node.id for node in snapshot.nodes.with_anonymous(service_id)):
+        for node_id in writing.union(node.id for node in snapshot.nodes.with_anonymous_volumes(service_id)):
             removed.setdefault(node_id, []).append(service_id)
     return removed
 
@@ -59,12 +59,14 @@ def _is_abandoned(snapshot: Snapshot, volume: Volume, gone: Collection[str]) -> 
     if _is_fresh(snapshot, owner.service_id):
         return True
     home = snapshot.nodes.get(volume.home.node_id)
-    is_unneeded = owner.service_id in gone if home is None else bool(unneeded_among(snapshot, home, [volume.spec.name]))
-    is_deleted = bool(volume.home.node_id) and is_gone(snapshot, volume)  # by a user, on its node
+    is_unneeded = (
+        owner.service_id in gone if home is None else bool(unneeded_volume_names(snapshot, home, [volume.spec.name]))
+    )
+    is_deleted = bool(volume.home.node_id) and is_missing_on_primary(snapshot, volume)  # by a user, on its node
     return (is_unneeded or is_deleted) and not any(users_of(snapshot, volume))  # a rollback may be taking it back
 
 
-def _tell_nodes(
+def _update_node_lists(
     snapshot: Snapshot, removed: Mapping[str, list[str]], mounted: set[str], now: float
 ) -> Iterator[Change]:
     """Updates each node's lists of removed services and of volumes. The `mounted` volumes stay."""
@@ -74,9 +76,11 @@ def _tell_nodes(
         node.id: {name: owner for name, owner in anonymous_volumes(node).items() if name not in mounted}
         for node in nodes
     }
-    services = {node.id: _remembered(node, volumes[node.id], removed[node.id], taken_over) for node in nodes}
+    services = {
+        node.id: _removed_services_to_keep(node, volumes[node.id], removed[node.id], taken_over) for node in nodes
+    }
     entries = {node.id: set_aside.entries(node, volumes[node.id], services[node.id]) for node in nodes}
-    too_many = surplus(snapshot, entries)
+    too_many = surplus_volumes(snapshot, entries)
     for node in nodes:
         discarded = sorted(
             name
@@ -92,7 +96,7 @@ def _tell_nodes(
             yield Update(changed)
 
 
-def _remembered(
+def _removed_services_to_keep(
     node: Node, volumes: Mapping[str, AnonymousOwner], added: Collection[str], taken_over: set[str]
 ) -> list[str]:
     """The new `Node.removed_services`: the ids of the removed services that may still have volumes on the node.

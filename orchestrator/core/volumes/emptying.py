@@ -51,14 +51,14 @@ class Replacement:
         return f"{self.after.name} {verb} {new} at {self.mount.target}, but its data is in {self.old}"
 
 
-def left_in_stack(snapshot: Snapshot, wanted: Sequence[ServiceSpec], *, prune: bool) -> list[LeftMount]:
+def mounts_left_by_deployment(snapshot: Snapshot, wanted: Sequence[ServiceSpec], *, prune: bool) -> list[LeftMount]:
     """The mounts whose data a deployment would no longer use. `wanted` are the new specs of one stack's services."""
     stack = wanted[0].labels.get(STACK_LABEL) if wanted else None
     current = [each.spec for each in snapshot.services if stack and each.spec.labels.get(STACK_LABEL) == stack]
-    return left_between(snapshot, current, wanted, prune=prune)
+    return mounts_left_by_change(snapshot, current, wanted, prune=prune)
 
 
-def left_between(
+def mounts_left_by_change(
     snapshot: Snapshot, current: Sequence[ServiceSpec], wanted: Sequence[ServiceSpec], *, prune: bool = False
 ) -> list[LeftMount]:
     """The mounts whose data is no longer used if `wanted` replaces the stored specs `current`.
@@ -66,7 +66,7 @@ def left_between(
     Unlike `left_mounts`, this includes the anonymous volumes that the nodes have reported."""
     seen = {}
     for service in (each for spec in current for each in snapshot.services.named(spec.name)):
-        written = {each.volume.target: each.name for each in anonymous.of_service(snapshot, service)}
+        written = {each.volume.target: each.name for each in anonymous.required_by_service(snapshot, service)}
         seen[service.spec.name] = [
             Mount(type=MOUNT_TYPE_VOLUME, source=name, target=target) for target, name in sorted(written.items())
         ]
@@ -80,11 +80,13 @@ def replacements(snapshot: Snapshot, found: Iterable[LeftMount]) -> list[Replace
         for left in found
         if left.after and left.new and not is_cache(_storage(snapshot, left.old), _storage(snapshot, left.new))
         if not is_cache_mount(snapshot, left.old)
-        for each in _by_name(snapshot, left, left.after, left.new)
+        for each in _expand_replacements(snapshot, left, left.after, left.new)
     ]
 
 
-def _by_name(snapshot: Snapshot, mounts: LeftMount, after: ServiceSpec, mount: Mount) -> Iterator[Replacement]:
+def _expand_replacements(
+    snapshot: Snapshot, mounts: LeftMount, after: ServiceSpec, mount: Mount
+) -> Iterator[Replacement]:
     old, new = place_of(mounts.before, mounts.old), place_of(after, mount)
     if is_for_task(old):
         return  # each task starts empty anyway
@@ -117,7 +119,9 @@ def _storage(snapshot: Snapshot, mount: Mount) -> VolumeSpec:
     return spec
 
 
-def emptied(snapshot: Snapshot, found: Iterable[Replacement], empty: Collection[str] = ()) -> list[Replacement]:
+def replacements_losing_files(
+    snapshot: Snapshot, found: Iterable[Replacement], empty: Collection[str] = ()
+) -> list[Replacement]:
     """The replacements that would leave a mount without its files.
 
     `empty`: the volumes and subpaths in which the nodes have just found no file."""

@@ -27,21 +27,21 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import (
     Candidate,
     candidates,
+    contents_on_node,
     is_current,
-    on_node,
 )
-from orchestrator.core.volumes.copies import can_run, demands_on, siblings
+from orchestrator.core.volumes.copies import can_run, demands_on, sibling_volumes
 from orchestrator.core.volumes.homes import (
     CompleteCopy,
-    avoided_for,
     copies_of,
+    copies_to_avoid,
     has_difference,
     others_in_set,
     report_of,
     set_primary,
 )
 from orchestrator.core.volumes.members import quorum_using
-from orchestrator.core.volumes.promotion import take_promoted
+from orchestrator.core.volumes.promotion import apply_promotion
 from orchestrator.core.volumes.sets import failover_time
 
 
@@ -51,7 +51,7 @@ class LossClock(NamedTuple):
     doubt_ends: Callable[[], float]  # until when the managers themselves may be the ones that are cut off
 
 
-def leave_unfit(snapshot: Snapshot, volume: Volume, node: Node, clock: LossClock) -> float | None:
+def replace_unfit_primary(snapshot: Snapshot, volume: Volume, node: Node, clock: LossClock) -> float | None:
     """Like `replace_lost_primary`, for a primary node that is out of service, but may still send its last writes.
 
     The copy takes over at once when it has those writes. Returns when to decide again."""
@@ -61,10 +61,10 @@ def leave_unfit(snapshot: Snapshot, volume: Volume, node: Node, clock: LossClock
     if primary.HasField("leaving_since") and copy.held.settled == primary.leaving_since:
         set_primary(snapshot, volume, copy.node.id, clock.now)
         return None
-    return replace_lost(snapshot, volume, node, clock)
+    return replace_lost_primary(snapshot, volume, node, clock)
 
 
-def replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:  # noqa: C901
+def replace_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:  # noqa: C901
     """Gives the volume a new primary node (`volume.home`) once a failover or the operator's promotion is due.
 
     Returns the wall-clock time at which to decide again, or None."""
@@ -74,7 +74,7 @@ def replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, clock: L
             volume.copies.add(node_id=primary.next_node_id)
         primary.next_node_id = ""
     found, promoted = candidates(snapshot, volume.spec.name), primary.promoted_node_id
-    if not promoted and node is None and (back := _joined_again(volume, found)):
+    if not promoted and node is None and (back := _contents_of_rejoined_host(volume, found)):
         set_primary(snapshot, volume, back.node_id, now, keeps_own=True, given_up=[back])
         return None
     if not promoted and not copies_of(snapshot, volume):
@@ -93,7 +93,7 @@ def replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, clock: L
     if due > now:
         return due
     if promoted:
-        take_promoted(snapshot, volume, now)
+        apply_promotion(snapshot, volume, now)
     elif copy := successor_copy(snapshot, volume):
         lost = [
             each for each in found if each.node_id in (primary.node_id, copy.node.id) and _is_replaced(each, volume)
@@ -107,7 +107,7 @@ def _is_replaced(candidate: Candidate, volume: Volume) -> bool:
     return candidate.is_own == (candidate.node_id == volume.home.node_id)
 
 
-def _joined_again(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
+def _contents_of_rejoined_host(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
     """The volume's current contents on the host of its removed primary node, if that host has joined again. Or None."""
     for each in found:
         is_that_host = each.node is not None and each.node.description.hostname == volume.home.removed.hostname
@@ -122,16 +122,19 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
 
     None if that would discard newer contents, or give a member of a quorum older data."""
     primary, found = volume.home, candidates(snapshot, volume.spec.name)
-    lost = on_node(found, primary.node_id, own=True)
+    lost = contents_on_node(found, primary.node_id, own=True)
     last = primary.removed.contents if lost is None else lost.contents
     others, copies = [each for each in found if each is not lost], copies_of(snapshot, volume)
 
     def may_take_over(copy: CompleteCopy) -> bool:
-        reported = on_node(others, copy.node.id, own=False)
+        reported = contents_on_node(others, copy.node.id, own=False)
         assert reported is not None
         was_passed_over = versions.supersedes(last.version, reported.contents.version.term)
         is_behind = versions.contains(last.version, reported.contents.version)
-        avoided = (on_node(others, each.node.id, own=False) for each in avoided_for(snapshot, volume, copy, copies))
+        avoided = (
+            contents_on_node(others, each.node.id, own=False)
+            for each in copies_to_avoid(snapshot, volume, copy, copies)
+        )
         ignored = [each for each in avoided if each and each.contents.version.term == reported.contents.version.term]
         counted = [each for each in others if each not in ignored]
         return copy.is_reachable and is_current(reported, counted) and (is_behind or not was_passed_over)
@@ -156,4 +159,4 @@ def _can_join(snapshot: Snapshot, other: Volume, lost: Volume, node: Node) -> bo
 
 
 def _nodes_of_siblings(snapshot: Snapshot, volume: Volume) -> set[str]:
-    return {other.home.next_node_id or other.home.node_id for other in siblings(snapshot, volume)}
+    return {other.home.next_node_id or other.home.node_id for other in sibling_volumes(snapshot, volume)}

@@ -10,7 +10,7 @@ from orchestrator.core.volumes.contents import (
 )
 from orchestrator.core.volumes.homes import (
     possible_users,
-    uses,
+    uses_volume,
     volumes_with_primary,
 )
 
@@ -31,7 +31,7 @@ def _last_user(snapshot: Snapshot, volume: Volume) -> str:
     users = [
         task
         for service in (*possible_users(snapshot, volume.spec.name), *snapshot.services.being_removed())
-        if uses(snapshot, service, volume)
+        if uses_volume(snapshot, service, volume)
         for task in snapshot.tasks.of_service(service.id)
         if task.node_id in snapshot.nodes
         and (has_run(task) or is_live(task))

@@ -36,23 +36,23 @@ def record_of(node: Node) -> GivenVolumes | None:
     A ready node without a list gets all that it has reported. For other nodes without one, the result is None."""
     if node.HasField("given"):
         return node.given
-    return GivenVolumes(names=sorted(_held(node))) if _is_ready(node) else None
+    return GivenVolumes(names=sorted(_held_volume_names(node))) if _is_ready(node) else None
 
 
-def after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolumes | None:
+def record_after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolumes | None:
     """The new `Node.given`, the list of assigned volumes, after the node's description or state has changed.
 
     None if the node has no list yet, and is not ready."""
-    record, held = record_of(old), _held(new)
+    record, held = record_of(old), _held_volume_names(new)
     if record is None and not _is_ready(new):
         return None
     names = list(record.names) if record is not None else []
     added = held.difference(names)
     if record is not None and old.status.epoch == new.status.epoch:
-        added = _with_role(snapshot, new, added)
+        added = _volumes_assigned_to(snapshot, new, added)
     is_complete = not is_cut(new.description)
-    removed = _held(old) - held if is_complete else set()
-    return _bounded([name for name in (*names, *sorted(added)) if name not in removed], held)
+    removed = _held_volume_names(old) - held if is_complete else set()
+    return _trim_record([name for name in (*names, *sorted(added)) if name not in removed], held)
 
 
 def give_volumes(snapshot: Snapshot, node_id: str, names: Collection[str]) -> list[Change]:
@@ -62,11 +62,11 @@ def give_volumes(snapshot: Snapshot, node_id: str, names: Collection[str]) -> li
     if node is None or record is None or not (added := set(names).difference(record.names)):
         return []
     changed = copy_of(node)
-    changed.given.CopyFrom(_bounded([*record.names, *sorted(added)], _held(node)))
+    changed.given.CopyFrom(_trim_record([*record.names, *sorted(added)], _held_volume_names(node)))
     return [Update(changed)]
 
 
-def before_forgetting(before: Snapshot, after: Snapshot, changes: Iterable[Change]) -> list[Change]:
+def record_volumes_of_removed_tasks(before: Snapshot, after: Snapshot, changes: Iterable[Change]) -> list[Change]:
     """Adds the volumes of the tasks that `changes` remove to `Node.given`.
 
     The node may report the volume of a short task only after that task is gone."""
@@ -75,11 +75,13 @@ def before_forgetting(before: Snapshot, after: Snapshot, changes: Iterable[Chang
         task = before.tasks.get(change.id) if isinstance(change, Remove) and change.kind is kinds.TASK else None
         if task is not None and has_run(task):
             by_node[task.node_id].append(task)
-    mounted = {node_id: set(_mounted(before, node_id, tasks)) for node_id, tasks in sorted(by_node.items())}
+    mounted = {
+        node_id: set(_mounted_volume_names(before, node_id, tasks)) for node_id, tasks in sorted(by_node.items())
+    }
     return [change for node_id, names in mounted.items() if names for change in give_volumes(after, node_id, names)]
 
 
-def before_roles_end(snapshot: Snapshot, changes: Iterable[Change]) -> list[Change]:
+def record_volumes_of_former_holders(snapshot: Snapshot, changes: Iterable[Change]) -> list[Change]:
     """Adds a volume to `Node.given` if `changes` take its copy from that node, which may still report the copy later.
 
     That happens when a move is given up, or another node gets the copy. `changes` must not change any node."""
@@ -97,18 +99,18 @@ def _is_ready(node: Node) -> bool:
     return node.status.state == NODE_STATE_READY
 
 
-def _held(node: Node) -> set[str]:
+def _held_volume_names(node: Node) -> set[str]:
     """The names of the volumes that the node holds.
 
     This includes those whose files are missing, because their disk may be mounted late."""
     return reported_volumes(node).union(node.description.missing_volumes)
 
 
-def _with_role(snapshot: Snapshot, node: Node, names: set[str]) -> set[str]:
+def _volumes_assigned_to(snapshot: Snapshot, node: Node, names: set[str]) -> set[str]:
     """The volumes among `names` that a task of the node mounts, or of which the node should hold a copy or a clone."""
     revisions = {each.id for each in snapshot.revisions.may_mount(names)} if names else set()
     tasks = (task for task in snapshot.tasks.on_node(node.id) if task.revision_id in revisions)
-    mounted = set(_mounted(snapshot, node.id, tasks)) if revisions else set()
+    mounted = set(_mounted_volume_names(snapshot, node.id, tasks)) if revisions else set()
     if owners := {name: owner for name in names if (owner := owner_of_anonymous(name))}:
         slots = {(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}
         mounted.update(name for name, owner in owners.items() if (owner.service_id, owner.slot) in slots)
@@ -121,7 +123,7 @@ def _chosen_nodes(snapshot: Snapshot, name: str) -> set[str]:
     return cloned.union(*map(copy_holders, (volume_named(snapshot, name), *snapshot.volumes.namesakes(name))))
 
 
-def _mounted(snapshot: Snapshot, node_id: str, tasks: Iterable[Task]) -> Iterator[str]:
+def _mounted_volume_names(snapshot: Snapshot, node_id: str, tasks: Iterable[Task]) -> Iterator[str]:
     """The volumes that the node would report for these tasks. It reads the mounts once for all replicas of a revision."""
     node = snapshot.nodes.get(node_id)
     by_revision: dict[str, list[Task]] = defaultdict(list)
@@ -138,6 +140,6 @@ def _mounted(snapshot: Snapshot, node_id: str, tasks: Iterable[Task]) -> Iterato
                 yield source
 
 
-def _bounded(names: list[str], held: set[str]) -> GivenVolumes:
+def _trim_record(names: list[str], held: set[str]) -> GivenVolumes:
     dropped = set([name for name in names if name not in held][:-MAX_UNREPORTED])
     return GivenVolumes(names=[name for name in names if name not in dropped])

@@ -13,21 +13,21 @@ from swarm.specs.storage.volumes import has_primary
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import NODE_STATE_READY, ContentsVersion, Node, Service, Volume
 
-from orchestrator.core.queries.volumes import volume_binds
+from orchestrator.core.queries.volumes import volume_pins_tasks
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import (
     Candidate,
+    cached_contents_reported_by,
     candidates,
     conflict_on,
+    contents_on_node,
+    contents_reported_by,
     ignored_nodes,
     may_conflict,
-    on_node,
-    reported_by,
-    reported_in,
 )
 from orchestrator.core.volumes.directories import directories_of
-from orchestrator.core.volumes.homes import is_gone
-from orchestrator.core.volumes.slot_data import in_place_of
+from orchestrator.core.volumes.homes import is_missing_on_primary
+from orchestrator.core.volumes.slot_data import placeholder_task
 from orchestrator.core.volumes.users import Owner, User, Users
 
 type Cause = control.StayCause.ValueType
@@ -73,12 +73,12 @@ def groups_of(snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]
         members, linked = [], [first]
         owners: set[Owner] = set()
         for name in linked:  # the list grows
-            if name in seen or not volume_binds(snapshot, name, (each.spec for each in users.mounts(name))):
+            if name in seen or not volume_pins_tasks(snapshot, name, (each.spec for each in users.mounts(name))):
                 continue
             member = _member(snapshot, users, node, name)
             if name != first and not any(user.owner in owners and user.node_id == node.id for user in member.users):
                 continue  # the slot has this one elsewhere, or not yet
-            if member.is_namesake and lacks(node, name) and not any(user.is_kept for user in member.users):
+            if member.is_namesake and reports_no_volume(node, name) and not any(user.is_kept for user in member.users):
                 continue  # a user has removed it; for a slot that needs it, the report may just be late
             seen.add(name)
             members.append(member)
@@ -89,10 +89,10 @@ def groups_of(snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]
             yield Group(node, sorted(members, key=lambda each: each.name))
 
 
-def lacks(node: Node, name: str) -> bool:
+def reports_no_volume(node: Node, name: str) -> bool:
     """Whether the node is ready, and its complete report has no volume or copy of that name."""
     is_reporting = node.status.state == NODE_STATE_READY and not is_cut(node.description)
-    return is_reporting and not any(reported_by(node, name))
+    return is_reporting and not any(contents_reported_by(node, name))
 
 
 def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> GroupedVolume:
@@ -117,7 +117,9 @@ def _cause_in_mounts(snapshot: Snapshot, users: Users, volume: Volume, name: str
     mounts = users.mounts(name)
     if any(each.is_global for each in mounts):
         return control.STAY_CAUSE_GLOBAL
-    if name in node.description.missing_volumes or (volume.home.node_id == node.id and is_gone(snapshot, volume)):
+    if name in node.description.missing_volumes or (
+        volume.home.node_id == node.id and is_missing_on_primary(snapshot, volume)
+    ):
         return control.STAY_CAUSE_MISSING
     if not all(each.follows_slot for each in mounts):
         return control.STAY_CAUSE_PLACEHOLDER
@@ -128,7 +130,7 @@ def _cause_in_use(snapshot: Snapshot, here: Sequence[User], volume: Volume, name
     """Why the volume cannot move now: a host directory, a conflict or a standalone container. Otherwise `MOVES`."""
     if any(user.is_kept and _has_directory(snapshot, user, node) for user in here):
         return control.STAY_CAUSE_LINKED
-    if _is_in_doubt(snapshot, volume, name, node):
+    if _has_disputed_contents(snapshot, volume, name, node):
         return control.STAY_CAUSE_CONFLICT
     if any(used.name == name and used.in_container for used in node.description.used_volumes):
         return control.STAY_CAUSE_IN_CONTAINER
@@ -142,7 +144,7 @@ def is_superseded(snapshot: Snapshot, name: str, node: Node) -> bool:
     if not may_conflict(snapshot, name, node.id):
         return False
     found, volume = candidates(snapshot, name, also=node.id), snapshot.volumes.by_name(name)
-    if (own := on_node(found, node.id, own=True)) is None:
+    if (own := contents_on_node(found, node.id, own=True)) is None:
         return False
     moved = (each for each in (volume, *snapshot.volumes.namesakes(name)) if each and each.id == own.contents.volume_id)
     return (
@@ -163,7 +165,7 @@ def _was_given_up(snapshot: Snapshot, name: str, node: Node) -> bool:
     chosen = ContentsVersion(superseded=volume.home.supersedes)
     return any(
         each.is_own and versions.supersedes(chosen, each.contents.version.term)
-        for each in reported_in(snapshot, node, name)
+        for each in cached_contents_reported_by(snapshot, node, name)
     )
 
 
@@ -174,10 +176,10 @@ def _replaces(new: Candidate, old: Candidate) -> bool:
 
 def has_other_files(snapshot: Snapshot, name: str, node: Node, source: Node) -> bool:
     """Whether the node has files under this name that are no earlier contents of the volume on `source`."""
-    own = on_node(list(reported_in(snapshot, node, name)), node.id, own=True)
+    own = contents_on_node(list(cached_contents_reported_by(snapshot, node, name)), node.id, own=True)
     if own is None or own.is_empty:
         return False
-    ours = on_node(list(reported_in(snapshot, source, name)), source.id, own=True)
+    ours = contents_on_node(list(cached_contents_reported_by(snapshot, source, name)), source.id, own=True)
     volume = snapshot.volumes.on_node(name, source.id)
     was_primary = volume is not None and own.contents.volume_id == volume.id
     relation = Relation.UNRELATED if ours is None else versions.compare(ours.contents, own.contents)
@@ -190,7 +192,7 @@ def _has_namesakes(snapshot: Snapshot, name: str, node: Node) -> bool:
     others = (each for each in snapshot.nodes.with_volume(name) if each.id != node.id and each.id not in ignored)
     return any(
         has_other_files(snapshot, name, other, node)
-        and not any(each.is_standalone for each in reported_by(other, name))
+        and not any(each.is_standalone for each in contents_reported_by(other, name))
         for other in others
     )
 
@@ -201,10 +203,10 @@ def _may_move_alone(declared: Volume, here: Collection[User]) -> bool:
 
 def _has_directory(snapshot: Snapshot, user: User, node: Node) -> bool:
     service = snapshot.services[user.owner[0]]
-    return any(each.data.node_id == node.id for each in directories_of(snapshot, in_place_of(service, user.slot)))
+    return any(each.data.node_id == node.id for each in directories_of(snapshot, placeholder_task(service, user.slot)))
 
 
-def _is_in_doubt(snapshot: Snapshot, volume: Volume, name: str, node: Node) -> bool:
+def _has_disputed_contents(snapshot: Snapshot, volume: Volume, name: str, node: Node) -> bool:
     if volume.home.node_id != node.id and node.id in ignored_nodes(snapshot, name):
         return True
     conflict = conflict_on(snapshot, name, node)

@@ -35,22 +35,22 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.pods import main_of
-from orchestrator.core.queries.volumes import mount_binds
+from orchestrator.core.queries.volumes import mount_pins_tasks
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
 from orchestrator.core.store.tables import ServiceTable
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import (
     Candidate,
-    best_first,
     candidates,
+    contents_on_node,
+    contents_reported_by,
     is_current,
-    nodes_with,
-    on_node,
-    reported_by,
+    nodes_reporting_volume,
+    sort_newest_first,
     terms_of,
 )
 
-RECENT = 300.0  # seconds
+MIN_RECENT_SECONDS = 300.0  # seconds
 MISSING = "is missing on"  # between a volume and a node that is up
 
 
@@ -97,7 +97,7 @@ def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", 
 
 def _anonymous_names(snapshot: Snapshot, service: str, slot: int) -> list[str]:
     found = snapshot.services.by_name(service) if slot else None
-    return [each.name for each in anonymous.binding(snapshot, found, slot)] if found else []
+    return [each.name for each in anonymous.required_by_slot(snapshot, found, slot)] if found else []
 
 
 def has_slot_volumes(task: TaskSpec) -> bool:
@@ -110,7 +110,7 @@ def volume_sets(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
     return (list(volumes_with_primary(snapshot, spec.task, spec.name, slot)) for slot in slots_of(snapshot, service))
 
 
-def uses(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
+def uses_volume(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
     """Whether a slot of the stored service mounts the volume. The volume need not be in the store."""
     spec, name = service.spec, volume.spec.name
     if volume.HasField("namesake"):
@@ -145,7 +145,7 @@ def stops_service(primary: VolumeHome, service_id: str) -> bool:
 
 
 def users_of(snapshot: Snapshot, volume: Volume) -> Iterator[Service]:
-    return (each for each in possible_users(snapshot, volume.spec.name) if uses(snapshot, each, volume))
+    return (each for each in possible_users(snapshot, volume.spec.name) if uses_volume(snapshot, each, volume))
 
 
 def possible_users(snapshot: Snapshot, name: str) -> list[Service]:
@@ -166,16 +166,16 @@ def is_lost(snapshot: Snapshot, volume: Volume) -> bool:
     return has_lost(snapshot.nodes.get(volume.home.node_id), volume)
 
 
-def is_gone(snapshot: Snapshot, volume: Volume) -> bool:
+def is_missing_on_primary(snapshot: Snapshot, volume: Volume) -> bool:
     """Whether the primary node is up, but no longer has the contents."""
     node = snapshot.nodes.get(volume.home.node_id)
     return node is not None and node.status.state != NODE_STATE_DOWN and has_lost(node, volume)
 
 
-def where_lost(snapshot: Snapshot, volume: Volume) -> str:
+def describe_loss(snapshot: Snapshot, volume: Volume) -> str:
     """Says where a lost volume is, as in `is on node-1, which is down`. The text follows the volume's name."""
     primary = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
-    if is_gone(snapshot, volume):
+    if is_missing_on_primary(snapshot, volume):
         return f"{MISSING} {primary}"
     return f"is on {primary}, which is {'down' if volume.home.node_id in snapshot.nodes else 'gone'}"
 
@@ -195,8 +195,8 @@ def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[CompleteCopy]:
     found = {
         node.id: CompleteCopy(node, held) for node in nodes if (held := report_of(node, volume)).HasField("contents_at")
     }
-    reports = (each for _, copy in sorted(found.items()) for each in reported_by(copy.node, volume.spec.name))
-    return [found[each.node_id] for each in best_first([each for each in reports if not each.is_own])]
+    reports = (each for _, copy in sorted(found.items()) for each in contents_reported_by(copy.node, volume.spec.name))
+    return [found[each.node_id] for each in sort_newest_first([each for each in reports if not each.is_own])]
 
 
 def others_in_set(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
@@ -204,9 +204,9 @@ def others_in_set(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
     return [each for each in snapshot.volumes.in_set(volume.copy_set) if each.id != volume.id]
 
 
-def recent_for(volume: Volume) -> float:
+def max_recent_copy_age(volume: Volume) -> float:
     """The age in seconds up to which a copy of the volume is recent: two copy intervals, but at least five minutes."""
-    return max(RECENT, 2 * seconds_of(volume.spec.copies.every))
+    return max(MIN_RECENT_SECONDS, 2 * seconds_of(volume.spec.copies.every))
 
 
 def has_difference(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
@@ -214,13 +214,13 @@ def has_difference(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
     return any(report_of(node, each).comparison.differing for each in (volume, *others_in_set(snapshot, volume)))
 
 
-def avoided_for(
+def copies_to_avoid(
     snapshot: Snapshot, volume: Volume, copy: CompleteCopy, copies: Sequence[CompleteCopy]
 ) -> list[CompleteCopy]:
     """The copies with wrong files to which `copy` is preferred, although they may be slightly newer."""
     if has_difference(snapshot, volume, copy.node):
         return []
-    until = seconds_of(copy.held.contents_at) + recent_for(volume)
+    until = seconds_of(copy.held.contents_at) + max_recent_copy_age(volume)
     return [
         each
         for each in copies
@@ -235,10 +235,10 @@ def newest_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
 
     It prefers a node that meets the constraints of the volume's services, and then a copy without wrong files."""
     reachable = [copy for copy in copies_of(snapshot, volume) if copy.is_reachable]
-    avoided = {each.node.id for copy in reachable for each in avoided_for(snapshot, volume, copy, reachable)}
+    avoided = {each.node.id for copy in reachable for each in copies_to_avoid(snapshot, volume, copy, reachable)}
     return min(
         reachable,
-        key=lambda copy: (bool(to_allow_users(snapshot, volume, copy.node)), copy.node.id in avoided),
+        key=lambda copy: (bool(command_to_allow_node_for_users(snapshot, volume, copy.node)), copy.node.id in avoided),
         default=None,
     )
 
@@ -255,46 +255,46 @@ def default_copy(snapshot: Snapshot, volume: Volume, node_id: str = "") -> Compl
         return None
     found, kept = candidates(snapshot, volume.spec.name), {each.node.id for each in copies}
     others = [each for each in found if each.node_id not in ({volume.home.node_id} if each.is_own else kept)]
-    avoided = [] if node_id else avoided_for(snapshot, volume, copy, [each for each in copies if each.is_reachable])
+    avoided = [] if node_id else copies_to_avoid(snapshot, volume, copy, [each for each in copies if each.is_reachable])
     for choice in (copy, *avoided):  # an avoided copy may be the only one that has all writes of the latest backup
-        reported = on_node(found, choice.node.id, own=False)
+        reported = contents_on_node(found, choice.node.id, own=False)
         if reported is not None and is_current(reported, others):
             return choice
     return None
 
 
-def to_allow(service: Service, node: Node) -> str:
+def command_to_allow_node(service: Service, node: Node) -> str:
     """The command that removes the constraints which keep a service off the node. Empty if there are none."""
     unmet = [text for text in service.spec.task.placement.constraints if not parse_constraint(text).allows(node)]
     return swarmctl("service update --detach --constraint-rm {} {}", unmet, service.spec.name) if unmet else ""
 
 
-def to_allow_users(snapshot: Snapshot, volume: Volume, node: Node) -> str:
+def command_to_allow_node_for_users(snapshot: Snapshot, volume: Volume, node: Node) -> str:
     """The commands that remove the constraints which keep the volume's services off the node, or an empty string."""
-    return " && ".join(sorted(filter(None, (to_allow(each, node) for each in users_of(snapshot, volume)))))
+    return " && ".join(sorted(filter(None, (command_to_allow_node(each, node) for each in users_of(snapshot, volume)))))
 
 
 def origin_of_constraints(snapshot: Snapshot, volume: Volume, node: Node) -> Origin:
     """Where the constraints that keep the volume's services off the node are defined: in a stack, if any are."""
-    users = (each for each in users_of(snapshot, volume) if to_allow(each, node))
+    users = (each for each in users_of(snapshot, volume) if command_to_allow_node(each, node))
     return max((origin_of(snapshot, each.spec.labels) for each in users), default=Origin())
 
 
-def left_behind(snapshot: Snapshot, volume: Volume, node: Node) -> str:
+def uncopied_sibling_volume(snapshot: Snapshot, volume: Volume, node: Node) -> str:
     """The name of another volume of the same services that has no copies, and that a failover to `node` would lack.
 
     That volume is on the same primary node, but not on `node`. Empty if there is none."""
     for service in users_of(snapshot, volume):
         for mount in service.spec.task.container.mounts:
             declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or Volume()
-            holders = {each.id for each in nodes_with(snapshot, mount.source)}
-            is_plain = not has_primary(declared) and mount_binds(snapshot, mount, declared)
+            holders = {each.id for each in nodes_reporting_volume(snapshot, mount.source)}
+            is_plain = not has_primary(declared) and mount_pins_tasks(snapshot, mount, declared)
             if is_plain and volume.home.node_id in holders and node.id not in holders:
                 return mount.source
     return ""
 
 
-def written(snapshot: Snapshot, volume: Volume) -> Change:
+def create_or_update(snapshot: Snapshot, volume: Volume) -> Change:
     return Update(volume) if volume.id in snapshot.volumes else Create(volume)
 
 

@@ -24,10 +24,10 @@ def remember_directories(snapshot: Snapshot, service_ids: Iterable[str]) -> Iter
     Call this before the reaper sees a removed service."""
     changed = filter(None, map(snapshot.services.get, service_ids))
     if snapshot.cluster is None or not any(
-        (each.removing or each.slot_data) and _may_be_bound(each) for each in changed
+        (each.removing or each.slot_data) and _may_have_binding_directories(each) for each in changed
     ):
         return
-    if (left := _left(snapshot)) != list(snapshot.cluster.left_directories):
+    if (left := _current_left_directories(snapshot)) != list(snapshot.cluster.left_directories):
         cluster = copy_of(snapshot.cluster)
         del cluster.left_directories[:]
         cluster.left_directories.extend(left)
@@ -38,7 +38,11 @@ def inherited_directories(snapshot: Snapshot, service: Service) -> list[SlotData
     """The host directories that a new service takes over from a removed one, as its `slot_data`.
 
     It leaves out a directory whose node was removed after that service, so the new one does not wait for that node."""
-    left = [each for each in _left(snapshot) if binds_slot(service, each.data)] if _may_be_bound(service) else []
+    left = (
+        [each for each in _current_left_directories(snapshot) if binds_slot(service, each.data)]
+        if _may_have_binding_directories(service)
+        else []
+    )
     names = [each.service_name for each in left if each.stack and each.stack == _stack_of(service)]
     predecessor = service.spec.name
     if names and all(each.service_name != predecessor for each in left):
@@ -47,13 +51,13 @@ def inherited_directories(snapshot: Snapshot, service: Service) -> list[SlotData
     return [each for each in found if each.hostname or each.node_id in snapshot.nodes]
 
 
-def _left(snapshot: Snapshot) -> list[LeftDirectory]:
+def _current_left_directories(snapshot: Snapshot) -> list[LeftDirectory]:
     """The host directories of removed services, and of those being removed, that no other service has taken over."""
     left = {_key(each): each for each in (snapshot.cluster or Cluster()).left_directories}
     if not left and not snapshot.services.being_removed():
         return []
     passed_on: set[tuple[str, int, str, str]] = set()
-    for service in sorted(filter(_may_be_bound, snapshot.services), key=lambda each: each.id):
+    for service in sorted(filter(_may_have_binding_directories, snapshot.services), key=lambda each: each.id):
         stack = _stack_of(service)
         if not service.removing:
             passed_on.update((stack or service.spec.name, *_place(each)) for each in service.slot_data)
@@ -81,6 +85,6 @@ def _stack_of(service: Service) -> str:
     return service.spec.labels.get(STACK_LABEL, "")
 
 
-def _may_be_bound(service: Service) -> bool:
+def _may_have_binding_directories(service: Service) -> bool:
     is_replicated = mode_name(service.spec) == "replicated" and not service.spec.task.HasField("one_off")
     return is_replicated and bool(data_mounts(service))

@@ -7,7 +7,7 @@ from swarm.rules.volume_versions import Relation, compare
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, UsedVolume
 
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.volumes.contents import candidates, on_node
+from orchestrator.core.volumes.contents import candidates, contents_on_node
 from orchestrator.core.volumes.homes import is_lost
 
 
@@ -29,7 +29,7 @@ def leftovers_of(snapshot: Snapshot, name: str) -> Iterator[Leftover]:
     if volume is None or not volume.home.node_id or volume.home.conflict or is_lost(snapshot, volume):
         return
     found, needed = candidates(snapshot, name), (volume.home.node_id, volume.home.next_node_id)
-    if (ours := on_node(found, volume.home.node_id, own=True)) is None:
+    if (ours := contents_on_node(found, volume.home.node_id, own=True)) is None:
         return
     for other in found:
         if other.node is None or other.used is None or other.is_empty or other.node_id in needed:
@@ -38,6 +38,6 @@ def leftovers_of(snapshot: Snapshot, name: str) -> Iterator[Leftover]:
             yield Leftover(other.node, other.used, other.contents.compared)
 
 
-def removable_on(snapshot: Snapshot, name: str) -> set[str]:
+def nodes_with_removable_leftovers(snapshot: Snapshot, name: str) -> set[str]:
     """The ids of the nodes whose contents of the volume can go without any loss."""
     return {each.node.id for each in leftovers_of(snapshot, name) if each.is_removable}

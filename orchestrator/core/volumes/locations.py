@@ -21,7 +21,7 @@ from swarm.v1.types_pb2 import SlotData, Task, TaskSpec, Volume
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.homes import volumes_with_primary
-from orchestrator.core.volumes.slots import has_data_on, primary_of
+from orchestrator.core.volumes.slots import find_slot_node, has_data_on
 
 
 class SharedVolumes(NamedTuple):
@@ -34,7 +34,7 @@ class Location(NamedTuple):
     """The node with the data of a slot. That node may have been removed."""
 
     node_id: str
-    data: Volume | anonymous.Inherited | SlotData | SharedVolumes | None  # None: the slot has only run there
+    data: Volume | anonymous.InheritedVolume | SlotData | SharedVolumes | None  # None: the slot has only run there
     awaited_until: float = inf  # the wall-clock time from which the task may start elsewhere; 0: at once
 
     @property
@@ -76,16 +76,16 @@ def awaited_anonymous(snapshot: Snapshot, task: Task, now: float) -> Iterator[Lo
     """The locations of the anonymous volumes without which the task must not start.
 
     A sidecar has none, because its main task has already waited for them."""
-    for each in () if task.partner_id else anonymous.awaited(snapshot, task, now):
+    for each in () if task.partner_id else anonymous.awaited_volumes(snapshot, task, now):
         yield Location(each.node_id, each, anonymous.awaited_until(snapshot, each))
 
 
 def _last_location(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Location | None:
     """The node where the slot has left files, or may have. None if there is none."""
-    last = primary_of(snapshot, task, spec) if spec.container.mounts and leaves_files(spec) else None
+    last = find_slot_node(snapshot, task, spec) if spec.container.mounts and leaves_files(spec) else None
     if last is not None and has_data_on(snapshot, task, spec, last):
         return Location(last.node_id, last.data)
-    for each in anonymous.of_task(snapshot, task):
+    for each in anonymous.inherited_by_task(snapshot, task):
         if each.volume.taken_by or not spec.container.mounts:
             return Location(each.node_id, each, 0.0)
     return None if last is None else Location(last.node_id, last.data, 0.0)

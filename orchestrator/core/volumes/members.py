@@ -48,7 +48,7 @@ def quorum_using(snapshot: Snapshot, volume: Volume) -> Quorum | None:
     return next((each for each in quorums if each and len(members_of(snapshot, each)) > 1), None)
 
 
-def why_needed(snapshot: Snapshot, volume: Volume) -> str:
+def why_quorum_needs_volume(snapshot: Snapshot, volume: Volume) -> str:
     """Warns that a quorum without a majority may need the volume to regain one. Empty for other volumes."""
     quorum = quorum_using(snapshot, volume)
     if quorum is None or has_majority(members_of(snapshot, quorum)):
@@ -58,7 +58,9 @@ def why_needed(snapshot: Snapshot, volume: Volume) -> str:
 
 def volumes_of(snapshot: Snapshot, quorum: Quorum) -> set[str]:
     """The names of the volumes that the quorum's members write to."""
-    return {name for each in members_of(snapshot, quorum) for name in _written(each.service.spec, each.slot)}
+    return {
+        name for each in members_of(snapshot, quorum) for name in _written_volume_names(each.service.spec, each.slot)
+    }
 
 
 def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
@@ -83,8 +85,8 @@ def may_be_member(snapshot: Snapshot, volume: Volume) -> bool:
 def _writers(snapshot: Snapshot, volume: Volume) -> Iterator[tuple[Service, int]]:
     for service in users_of(snapshot, volume):
         slots = slots_of(snapshot, service)
-        yield from ((service, slot) for slot in slots if volume.spec.name in _written(service.spec, slot))
+        yield from ((service, slot) for slot in slots if volume.spec.name in _written_volume_names(service.spec, slot))
 
 
-def _written(spec: ServiceSpec, slot: int) -> set[str]:
+def _written_volume_names(spec: ServiceSpec, slot: int) -> set[str]:
     return {in_slot(name, spec.name, slot) for name in written_volumes(spec)}

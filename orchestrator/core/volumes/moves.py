@@ -13,15 +13,15 @@ from swarm.specs.storage.volumes import DRIVER, has_contents
 from swarm.v1.types_pb2 import NODE_STATE_READY, Namesake, SlotData, UsedVolume, Volume, VolumeHome, VolumeSpec
 
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
-from orchestrator.core.volumes.contents import reported_by
-from orchestrator.core.volumes.departures import move_of
-from orchestrator.core.volumes.groups import Group, GroupedVolume, groups_of, lacks
+from orchestrator.core.volumes.contents import contents_reported_by
+from orchestrator.core.volumes.departures import moving_volume
+from orchestrator.core.volumes.groups import Group, GroupedVolume, groups_of, reports_no_volume
 from orchestrator.core.volumes.homes import set_primary
 from orchestrator.core.volumes.slot_data import with_data
 from orchestrator.core.volumes.users import Users
 
 
-def sent_to(
+def begin_group_move(
     snapshot: Snapshot, users: Users, group: Group, node_id: str, now: float, *, ids: IdSource
 ) -> Iterator[Volume]:
     """Yields the `Volume` objects to store so that the group's volumes begin to move to that node."""
@@ -60,12 +60,12 @@ def give_up_move(home: VolumeHome) -> None:
 
 def give_up_moves(snapshot: Snapshot, group: Group) -> Iterator[Change]:
     """Cancels the moves of the group's volumes, so that they stay on their node."""
-    for volume in map(copy_of, filter(None, (move_of(snapshot, name, group.node) for name in group.names))):
+    for volume in map(copy_of, filter(None, (moving_volume(snapshot, name, group.node) for name in group.names))):
         give_up_move(volume.home)
         yield Update(volume)
 
 
-def end_namesake(snapshot: Snapshot, volume: Volume) -> list[Change]:
+def finish_namesake_move(snapshot: Snapshot, volume: Volume) -> list[Change]:
     """Removes the temporary `Volume` object after the move of a volume whose name other nodes use too (a namesake).
 
     It also records where the slot has the volume now. Empty while the object is still needed."""
@@ -74,23 +74,23 @@ def end_namesake(snapshot: Snapshot, volume: Volume) -> list[Change]:
     if node is None:
         return removal
     if volume.home.next_node_id:  # a move ends by the rule that begins it, or it would begin again
-        is_needed = not lacks(node, volume.spec.name) or any(
+        is_needed = not reports_no_volume(node, volume.spec.name) or any(
             groups_of(snapshot, Users(snapshot), node, [volume.spec.name])
         )
         return [] if is_needed else removal
-    if volume.home.keeps_own or lacks(node, volume.spec.name):  # it has not moved, or a user has removed it
+    if volume.home.keeps_own or reports_no_volume(node, volume.spec.name):  # it has not moved, or a user has removed it
         return removal
-    if not has_contents(node, volume) or _has_yet_to_hear(snapshot, volume):
+    if not has_contents(node, volume) or _is_source_unaware_of_move(snapshot, volume):
         return []
     entry = SlotData(slot=namesake.slot, kind=SlotData.KIND_VOLUME, name=volume.spec.name, node_id=node.id)
     services = filter(None, map(snapshot.services.by_name, namesake.services))
     return [*removal, *(Update(with_data(snapshot, service, [entry])) for service in services)]
 
 
-def _has_yet_to_hear(snapshot: Snapshot, volume: Volume) -> bool:
+def _is_source_unaware_of_move(snapshot: Snapshot, volume: Volume) -> bool:
     """Whether the node that a volume has left is up, and does not know yet that its contents are superseded."""
     source = snapshot.nodes.get(volume.namesake.source_node_id)
     if source is None or source.status.state != NODE_STATE_READY or source.id == volume.home.node_id:
         return False
-    own = (each.contents for each in reported_by(source, volume.spec.name) if each.is_own)
+    own = (each.contents for each in contents_reported_by(source, volume.spec.name) if each.is_own)
     return any(each.volume_id == volume.id and not each.successor.HasField("term") for each in own)

@@ -15,10 +15,10 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, Volume
 
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.volumes.contents import Candidate, candidates, on_node
+from orchestrator.core.volumes.contents import Candidate, candidates, contents_on_node
 from orchestrator.core.volumes.departures import MEANT_TO_STAY, departures
 from orchestrator.core.volumes.groups import MOVES, Cause
-from orchestrator.core.volumes.homes import copies_of, is_gone
+from orchestrator.core.volumes.homes import copies_of, is_missing_on_primary
 from orchestrator.core.volumes.slots import has_no_files
 from orchestrator.core.volumes.usage import services_using
 
@@ -56,7 +56,7 @@ class NodeData:
         return owner_of_anonymous(self.name) is not None
 
     @property
-    def is_sole(self) -> bool:
+    def is_only_here(self) -> bool:
         return self.must_leave and not self.is_elsewhere
 
     @property
@@ -68,16 +68,16 @@ def data_of_node(snapshot: Snapshot, node: Node) -> list[NodeData]:
     """The data that only this node has, sorted by name.
 
     It leaves out caches, empty volumes, and contents that another node has in full."""
-    found = {each.name: each for each in (*_own(snapshot, node), *_remnants(snapshot, node))}
+    found = {each.name: each for each in (*_volumes_and_directories(snapshot, node), *_remnants(snapshot, node))}
     return [found[name] for name in sorted(found)]
 
 
-def only_on(snapshot: Snapshot, node: Node) -> list[NodeData]:
+def data_only_on(snapshot: Snapshot, node: Node) -> list[NodeData]:
     """The data that keeps the node from leaving the swarm, because no copy or backup would survive it."""
-    return [each for each in data_of_node(snapshot, node) if each.is_sole]
+    return [each for each in data_of_node(snapshot, node) if each.is_only_here]
 
 
-def listed(found: Sequence[NodeData]) -> str:
+def describe_data(found: Sequence[NodeData]) -> str:
     """Names the data for a sentence: `the volumes a, b, and the directory web:/srv`."""
     parts = []
     for one, many in (("volume", "volumes"), ("directory", "directories")):
@@ -86,7 +86,7 @@ def listed(found: Sequence[NodeData]) -> str:
     return ", and ".join(parts)
 
 
-def _own(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
+def _volumes_and_directories(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
     found = departures(snapshot, node)
     using = services_using(snapshot) if any(each.cause == control.STAY_CAUSE_GLOBAL for each in found) else {}
     for each in found:
@@ -95,14 +95,16 @@ def _own(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
         services = sorted(using.get(each.name, ())) if each.cause == control.STAY_CAUSE_GLOBAL else each.services
         if services or not _is_contained(snapshot, each.name, node):
             volume = snapshot.volumes.on_node(each.name, node.id)
-            is_elsewhere = volume is not None and volume.home.node_id == node.id and _outlasts(snapshot, volume, node)
+            is_elsewhere = (
+                volume is not None and volume.home.node_id == node.id and _survives_loss_of_node(snapshot, volume, node)
+            )
             yield NodeData(each.name or UNREPORTED, node.id, services, each.cause, is_elsewhere)
 
 
 def _is_contained(snapshot: Snapshot, name: str, node: Node) -> bool:
     """Whether another node's volume has all writes of this node's, as after a move, or after its host has rejoined."""
     found = candidates(snapshot, name, also=node.id)
-    own = on_node(found, node.id, own=True)
+    own = contents_on_node(found, node.id, own=True)
     if own is None or not (own.contents.version.branches or own.contents.volume_id):
         return False
     others = (each for each in found if each.is_own and _is_on_another_node(each, node))
@@ -113,7 +115,7 @@ def _is_on_another_node(contents: Candidate, node: Node) -> bool:
     return contents.node_id not in ("", node.id) and not contents.is_empty
 
 
-def _outlasts(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
+def _survives_loss_of_node(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
     """Whether the volume has a copy on another node that is not down, or a backup that is not on this node's host.
 
     It ignores what an unfinished move has sent. That lacks the last writes, and the user has not asked for a copy."""
@@ -126,9 +128,15 @@ def _outlasts(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
 
 def _remnants(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
     for volume in snapshot.table(kinds.VOLUME):
-        if volume.home.node_id and (volume.home.node_id not in snapshot.nodes or is_gone(snapshot, volume)):
+        if volume.home.node_id and (
+            volume.home.node_id not in snapshot.nodes or is_missing_on_primary(snapshot, volume)
+        ):
             found = [each for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
             counted = (each for each in found if each.is_own or volume.spec.copies.count)  # not a part of a move
             is_last = all(each.node_id in ("", node.id) for each in counted)
-            if is_last and any(each.node_id == node.id for each in found) and not _outlasts(snapshot, volume, node):
+            if (
+                is_last
+                and any(each.node_id == node.id for each in found)
+                and not _survives_loss_of_node(snapshot, volume, node)
+            ):
                 yield NodeData(volume.spec.name, node.id, is_remnant=True)

@@ -19,7 +19,7 @@ from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_STATE_READY, Volume, Volu
 
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
-from orchestrator.core.volumes.contents import candidates, not_given
+from orchestrator.core.volumes.contents import candidates, nodes_never_given_volume
 from orchestrator.core.volumes.single_writers import check_declaration
 from orchestrator.core.volumes.users import RELEASED, Users
 
@@ -45,11 +45,11 @@ def follows_pattern(volume: Volume) -> bool:
 def apply_patterns(snapshot: Snapshot, new_id: Callable[[], str]) -> list[Change]:
     """Declares the volumes that match a pattern, and updates those whose pattern has changed."""
     users, changes = Users(snapshot), list[Change]()
-    for name, pattern in _outdated(snapshot):
+    for name, pattern in _outdated_volumes(snapshot):
         stored = snapshot.volumes.by_name(name)
         if not (stored and stored.home.node_id) and not _has_one_home(snapshot, users, name):
             continue
-        if pattern.backups.target and _is_mere_claim(snapshot, name):
+        if pattern.backups.target and _is_on_unassigned_worker(snapshot, name):
             continue  # its node would get the secret of all backups
         if pattern.copies.HasField("failover") and any(quorum_of(each.service.spec) for each in users.mounts(name)):
             continue  # a member must not return to older data
@@ -64,7 +64,7 @@ def apply_patterns(snapshot: Snapshot, new_id: Callable[[], str]) -> list[Change
     return changes
 
 
-def _outdated(snapshot: Snapshot) -> Iterator[tuple[str, VolumeSpec]]:
+def _outdated_volumes(snapshot: Snapshot) -> Iterator[tuple[str, VolumeSpec]]:
     """The volumes that lack the settings of their pattern. A less precise pattern never replaces one that was removed."""
     if not len(snapshot.table(kinds.VOLUME_PATTERN)):
         return
@@ -89,9 +89,9 @@ def _has_one_home(snapshot: Snapshot, users: Users, name: str) -> bool:
     return {user.node_id for user in users.of(name)} <= {*holders, "", RELEASED}
 
 
-def _is_mere_claim(snapshot: Snapshot, name: str) -> bool:
+def _is_on_unassigned_worker(snapshot: Snapshot, name: str) -> bool:
     """Whether a worker reports files in the volume, although the managers never assigned the volume to it."""
-    workers = {id_ for id_ in not_given(snapshot, name) if snapshot.nodes[id_].role != NODE_ROLE_MANAGER}
+    workers = {id_ for id_ in nodes_never_given_volume(snapshot, name) if snapshot.nodes[id_].role != NODE_ROLE_MANAGER}
     return any(each.node_id in workers and not each.is_empty for each in candidates(snapshot, name))
 
 

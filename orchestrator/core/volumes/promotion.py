@@ -6,7 +6,7 @@ from swarm.v1.types_pb2 import Volume
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.contents import (
     candidates,
-    on_node,
+    contents_on_node,
 )
 from orchestrator.core.volumes.homes import (
     note_rewind,
@@ -14,13 +14,16 @@ from orchestrator.core.volumes.homes import (
 )
 
 
-def take_promoted(snapshot: Snapshot, volume: Volume, now: float) -> None:
+def apply_promotion(snapshot: Snapshot, volume: Volume, now: float) -> None:
     """Makes the contents that `volume promote` chose the current ones, which supersedes all others. Changes `volume`.
 
     It does nothing while their node is down."""
     primary = volume.home
     found = candidates(snapshot, volume.spec.name, also=primary.promoted_node_id)
-    node_id, chosen = primary.promoted_node_id, on_node(found, primary.promoted_node_id, own=primary.promoted_own)
+    node_id, chosen = (
+        primary.promoted_node_id,
+        contents_on_node(found, primary.promoted_node_id, own=primary.promoted_own),
+    )
     if primary.promoted_empty:
         set_primary(snapshot, volume, node_id, now, Timestamp(), given_up=found)
     elif chosen is None:

@@ -10,11 +10,11 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
-from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.dependents import warn_of_dependents
-from orchestrator.core.volumes.node_data import NodeData, listed, only_on
+from orchestrator.core.volumes.node_data import NodeData, data_only_on, describe_data
 
 _NEVER_MOVES = (
     control.STAY_CAUSE_DIRECTORY,
@@ -28,7 +28,7 @@ def why_not_leave(snapshot: Snapshot, node: Node, empty: Collection[str] = ()) -
     """Why the node must not leave: it has data that no other node has.
 
     `empty`: the volumes that have no files now, although tasks use them."""
-    return _refusal(snapshot, node, [each for each in only_on(snapshot, node) if each.name not in empty])
+    return _refusal(snapshot, node, [each for each in data_only_on(snapshot, node) if each.name not in empty])
 
 
 def why_not_remove(snapshot: Snapshot, node: Node) -> str:
@@ -41,7 +41,7 @@ def why_not_replace(snapshot: Snapshot, node: Node) -> str:
 
     The replacement drains a node that is up, so only data that a drain can never move prevents it."""
     if node.status.state != NODE_STATE_DOWN:
-        return _refusal(snapshot, node, [each for each in only_on(snapshot, node) if each.cause in _NEVER_MOVES])
+        return _refusal(snapshot, node, [each for each in data_only_on(snapshot, node) if each.cause in _NEVER_MOVES])
     refusal = why_not_leave(snapshot, node)
     return refusal and f"{refusal}. If its host is lost, `{swarmctl('status')}` says how to continue without this data"
 
@@ -52,7 +52,7 @@ def _refusal(snapshot: Snapshot, node: Node, found: Sequence[NodeData]) -> str:
     ways = []
     if remnant := next((each for each in found if each.is_remnant), None):
         ways.append(f"`{swarmctl('status')}` says how to continue with what is left of {remnant.name}")
-    is_down, drain = node.status.state == NODE_STATE_DOWN, swarmctl("node drain {}", reference(snapshot, node))
+    is_down, drain = node.status.state == NODE_STATE_DOWN, swarmctl("node drain {}", node_reference(snapshot, node))
     if not all(each.is_directory for each in found):
         move = f"move its volumes with `{drain}`"
         ways.append(f"bring it back, and {move}" if is_down else move)
@@ -67,4 +67,4 @@ def _refusal(snapshot: Snapshot, node: Node, found: Sequence[NodeData]) -> str:
         )
         if others := warn_of_dependents(snapshot, filter(None, map(snapshot.services.by_name, directory.services))):
             ways.append(others.removesuffix(". "))
-    return f'only node "{node_name(node)}" has {listed(found)}; {"; ".join(ways)}'
+    return f'only node "{node_name(node)}" has {describe_data(found)}; {"; ".join(ways)}'

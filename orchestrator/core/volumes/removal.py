@@ -12,9 +12,9 @@ from orchestrator.core.store.states import is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.contents import (
     candidates,
+    conflicting_contents,
+    contents_on_node,
     may_conflict,
-    on_node,
-    rivals,
 )
 from orchestrator.core.volumes.usage import services_using, tasks_using
 
@@ -44,7 +44,9 @@ def volume_users(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> Volu
     for name in dict.fromkeys(names):
         response.uses.extend(VolumeUsers.Use(volume=name, service=each) for each in sorted(services.get(name, ())))
         found = candidates(snapshot, name, also=node_id) if may_conflict(snapshot, name, node_id) else []
-        own = on_node(found, node_id, own=True)
-        if own is not None and any(rivals(each.contents, [own]) for each in found if each.node is not None):
+        own = contents_on_node(found, node_id, own=True)
+        if own is not None and any(
+            conflicting_contents(each.contents, [own]) for each in found if each.node is not None
+        ):
             response.newest.append(name)
     return response

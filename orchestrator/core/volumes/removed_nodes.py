@@ -16,10 +16,16 @@ from swarm.v1.types_pb2 import Node, RemovedHome, Service, SlotData, Volume, Vol
 
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
-from orchestrator.core.volumes.contents import Candidate, candidates, is_current, not_given, on_node
+from orchestrator.core.volumes.contents import (
+    Candidate,
+    candidates,
+    contents_on_node,
+    is_current,
+    nodes_never_given_volume,
+)
 from orchestrator.core.volumes.homes import set_primary, users_of
-from orchestrator.core.volumes.slot_data import data_of_service, released, with_data
-from orchestrator.core.volumes.slots import has_no_files, primaries_of
+from orchestrator.core.volumes.slot_data import data_of_service, released_entry, with_data
+from orchestrator.core.volumes.slots import has_no_files, nodes_last_using_volume
 from orchestrator.core.volumes.stranded import has_one_place
 from orchestrator.core.volumes.usage import mounts_volume
 from orchestrator.core.volumes.users import Users
@@ -40,9 +46,9 @@ def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Ch
     users = Users(snapshot)
     for name in sorted(primary_here | {used.name for used in node.description.used_volumes}):
         volume, found = copy_of(volume_named(snapshot, name)), candidates(snapshot, name)
-        own = on_node(found, node.id, own=True)
+        own = contents_on_node(found, node.id, own=True)
         if name not in primary_here:
-            if volume.home.node_id or own is None or not _is_missed(snapshot, volume, node, own, found):
+            if volume.home.node_id or own is None or not _would_contents_be_missed(snapshot, volume, node, own, found):
                 continue
             set_primary(snapshot, volume, node.id, now, keeps_own=True)
         removed = RemovedHome(hostname=node.description.hostname, contents=own.contents if own else None)
@@ -58,7 +64,9 @@ def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Ch
             yield Create(volume)
 
 
-def _is_missed(snapshot: Snapshot, volume: Volume, node: Node, own: Candidate, found: list[Candidate]) -> bool:
+def _would_contents_be_missed(
+    snapshot: Snapshot, volume: Volume, node: Node, own: Candidate, found: list[Candidate]
+) -> bool:
     """Whether the removed node has the contents that all tasks of the volume need, also those of later services."""
     name, users = volume.spec.name, list(users_of(snapshot, volume))
     if has_no_files(snapshot, node, name) or not has_one_place(snapshot, volume):
@@ -66,9 +74,9 @@ def _is_missed(snapshot: Snapshot, volume: Volume, node: Node, own: Candidate, f
     if is_superseded_volume(name) and not any(mounts_volume(each.spec.task, name) for each in users):
         return False  # a drain leaves it, and no task will wait for it
     others = [each for each in found if each is not own and not each.is_empty and not each.is_standalone]
-    used_on = {id_ for service in users for id_ in primaries_of(snapshot, service, name)}
+    used_on = {id_ for service in users for id_ in nodes_last_using_volume(snapshot, service, name)}
     if own.is_standalone:  # a user may have restored it there
-        return not others and used_on <= {node.id} and node.id not in not_given(snapshot, name)
+        return not others and used_on <= {node.id} and node.id not in nodes_never_given_volume(snapshot, name)
     is_newest = is_current(own, found) and any(versions.conflicts_with(each.contents, own.contents) for each in others)
     return is_newest or used_on == {node.id} or not (used_on or others)
 
@@ -92,7 +100,7 @@ def _remember_slots(snapshot: Snapshot, service: Service, node: Node) -> Iterato
         if each.node_id != node.id or (is_volume and volume_named(snapshot, each.name).home.node_id):
             continue
         each.hostname = hostname
-        entries.append(released(each) if is_volume and has_no_files(snapshot, node, each.name) else each)
+        entries.append(released_entry(each) if is_volume and has_no_files(snapshot, node, each.name) else each)
     for volume in snapshot.volumes.namesakes_of(service.spec.name):
         if volume.home.node_id == node.id:  # it may have arrived there, and no task has shown that yet
             entries.append(

@@ -11,9 +11,9 @@ from orchestrator.core.queries.replica_volumes import Sharing, exclusive_volumes
 from orchestrator.core.queries.roles import is_database
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
-from orchestrator.core.store.states import holds_place, is_live, is_wanted
+from orchestrator.core.store.states import holds_node_resources, is_live, is_wanted
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import nodes_with
+from orchestrator.core.volumes.contents import nodes_reporting_volume
 from orchestrator.core.volumes.slot_data import data_of_service
 
 
@@ -44,7 +44,7 @@ def exclusive_places(snapshot: Snapshot, service: Service) -> set[tuple[int, str
     return {(each.slot, each.node_id) for each in used if each.node_id}
 
 
-def why_taken(snapshot: Snapshot, task: Task, node: Node) -> Waiting | None:
+def why_volume_is_taken(snapshot: Snapshot, task: Task, node: Node) -> Waiting | None:
     """The status of a database's task that would get the directory of another replica on this node. None if it would not.
 
     The scheduler counts only live tasks. So this looks at those that are stopping, and at slots that have no task there."""
@@ -53,7 +53,9 @@ def why_taken(snapshot: Snapshot, task: Task, node: Node) -> Waiting | None:
         return None
     owners = {slot for slot, node_id in exclusive_places(snapshot, service) if node_id == node.id}
     others = set() if task.slot in owners else owners
-    running = (each for each in snapshot.tasks.on_node(node.id) if each.service_id == service.id and holds_place(each))
+    running = (
+        each for each in snapshot.tasks.on_node(node.id) if each.service_id == service.id and holds_node_resources(each)
+    )
     if not (others := (others | {each.slot for each in running}) - {task.slot}):
         return None
     return Waiting(
@@ -65,7 +67,7 @@ def nodes_with_files(snapshot: Snapshot, service: Service, names: set[str]) -> s
     """The ids of the nodes where these volumes have files, are in use, or have lost their files.
 
     If there are none, it returns the ids of the removed nodes for which slots wait."""
-    found = {node.id for name in names for node in nodes_with(snapshot, name) if _has_files(node, name)}
+    found = {node.id for name in names for node in nodes_reporting_volume(snapshot, name) if _has_files(node, name)}
     found.update(node.id for node in snapshot.nodes if not names.isdisjoint(node.description.missing_volumes))
     awaited = (each.node_id for each in data_of_service(snapshot, service) if each.name in names and each.node_id)
     return found or {node_id for node_id in awaited if node_id not in snapshot.nodes}

@@ -14,14 +14,14 @@ from typing import NamedTuple
 from swarm.v1.types_pb2 import Node, Task, VolumeHome
 
 from orchestrator.core.queries.claims import last_placed
-from orchestrator.core.queries.node_filters import Demand, Refusals, explain_one, whole_demand
-from orchestrator.core.queries.pods import pod_of_task
+from orchestrator.core.queries.node_filters import Demand, Refusals, explain_one, full_demand
+from orchestrator.core.queries.pods import pod_revision_of
 from orchestrator.core.queries.priority import has_low_priority
-from orchestrator.core.queries.tallies import NodeTally, tally
+from orchestrator.core.queries.tallies import NodeTally, tally_node
 from orchestrator.core.store import Snapshot
-from orchestrator.core.store.states import holds_place, is_live, is_wanted
+from orchestrator.core.store.states import holds_node_resources, is_live, is_wanted
 from orchestrator.core.volumes.homes import volumes_with_primary
-from orchestrator.core.volumes.slot_data import in_place_of, tasks_of_slot
+from orchestrator.core.volumes.slot_data import placeholder_task, tasks_of_slot
 from orchestrator.core.volumes.users import Owner, User, Users
 
 
@@ -46,15 +46,15 @@ class Arrival(NamedTuple):
 
 
 def needs_of_tasks(snapshot: Snapshot, tasks: Iterable[Task]) -> list[Need]:
-    pods = ((task, pod_of_task(snapshot, task)) for task in tasks)
-    return [Need(task, whole_demand(snapshot, task.service_id, pod.spec.task)) for task, pod in pods if pod]
+    pods = ((task, pod_revision_of(snapshot, task)) for task in tasks)
+    return [Need(task, full_demand(snapshot, task.service_id, pod.spec.task)) for task, pod in pods if pod]
 
 
 def needs_of(snapshot: Snapshot, users: Iterable[User]) -> list[Need]:
     """What the slots among `users` require of a node. It skips the slots without a task, as in a stopped service."""
     newest = []
     for service_id, slot in sorted({user.owner for user in users if user.is_kept}):
-        tasks = tasks_of_slot(snapshot, in_place_of(snapshot.services[service_id], slot))
+        tasks = tasks_of_slot(snapshot, placeholder_task(snapshot.services[service_id], slot))
         newest += [task for task in tasks if is_wanted(task)][-1:]
     return needs_of_tasks(snapshot, newest)
 
@@ -72,14 +72,14 @@ def arrivals(snapshot: Snapshot, users: Users) -> list[Arrival]:
         home = volume.home
         for need in needs_of(snapshot, (user for user in users.of(volume.spec.name) if user.node_id == home.node_id)):
             found[home.next_node_id, need.owner] = Arrival(home.next_node_id, need, stops_tasks(home))
-    found |= {(each.node_id, each.need.owner): each for each in _arrived(snapshot)}
+    found |= {(each.node_id, each.need.owner): each for each in _arrivals_awaiting_placement(snapshot)}
     return [found[key] for key in sorted(found)]
 
 
-def _arrived(snapshot: Snapshot) -> Iterator[Arrival]:
+def _arrivals_awaiting_placement(snapshot: Snapshot) -> Iterator[Arrival]:
     for task in snapshot.tasks.unplaced():
         last = last_placed(snapshot, task) if task.slot and not task.partner_id and is_live(task) else None
-        if last is None or holds_place(last) or (pod := pod_of_task(snapshot, task)) is None:
+        if last is None or holds_node_resources(last) or (pod := pod_revision_of(snapshot, task)) is None:
             continue
         homes = {each.home.node_id for each in volumes_with_primary(snapshot, pod.spec.task, pod.spec.name, task.slot)}
         for node_id in homes - {"", last.node_id}:
@@ -102,7 +102,7 @@ class Rooms:
         """Why the node lacks room for these tasks together. Empty if they fit. The text follows the node's name."""
         if not needs:
             return ""
-        found = _copied(self._tally(node))
+        found = _copy_tally(self._tally(node))
         if not any(has_low_priority(self._snapshot, need.task.service_name) for need in needs):
             self._release_low_priority(found)
         for need in needs:
@@ -110,7 +110,7 @@ class Rooms:
                 refusals = Refusals()
                 if reason := need.demand.dynamic_refusal(found, need.task, refusals):
                     return f'{explain_one(reason, refusals, need.demand)} for service "{need.task.service_name}"'
-                _take(found, need)
+                _reserve(found, need)
         return ""
 
     def promise(self, node: Node, needs: Iterable[Need]) -> None:
@@ -119,7 +119,7 @@ class Rooms:
             found = self._tally(node)
             if not self._is_counted(node, need):
                 self._counted.add((node.id, need.owner))
-                _take(found, need)
+                _reserve(found, need)
 
     @cached_property
     def _arrivals(self) -> list[Arrival]:
@@ -127,23 +127,23 @@ class Rooms:
 
     def _tally(self, node: Node) -> NodeTally:
         if node.id not in self._tallies:
-            self._tallies[node.id] = tally(self._snapshot, node)
+            self._tallies[node.id] = tally_node(self._snapshot, node)
             self.promise(node, (each.need for each in self._arrivals if each.node_id == node.id))
         return self._tallies[node.id]
 
     def _is_counted(self, node: Node, need: Need) -> bool:
         there = (task for task in tasks_of_slot(self._snapshot, need.task) if task.node_id == node.id)
-        return (node.id, need.owner) in self._counted or any(map(holds_place, there))
+        return (node.id, need.owner) in self._counted or any(map(holds_node_resources, there))
 
     def _release_low_priority(self, found: NodeTally) -> None:
         """Frees the devices of low-priority tasks in `found`, because the scheduler would stop these tasks."""
-        for task in self._snapshot.tasks.with_claims(found.node.id):
+        for task in self._snapshot.tasks.with_ports_or_generic_resources(found.node.id):
             if has_low_priority(self._snapshot, task.service_name):
                 for each in task.resources:
                     found.held.remove(each)
 
 
-def _copied(found: NodeTally) -> NodeTally:
+def _copy_tally(found: NodeTally) -> NodeTally:
     return replace(
         found,
         by_service=copy(found.by_service),
@@ -155,7 +155,7 @@ def _copied(found: NodeTally) -> NodeTally:
     )
 
 
-def _take(found: NodeTally, need: Need) -> None:
+def _reserve(found: NodeTally, need: Need) -> None:
     task, wanted = copy(need.task), need.demand.resources
     task.ClearField("resources")
     task.resources.extend(found.choose(wanted) or ())

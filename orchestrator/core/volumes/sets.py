@@ -13,7 +13,7 @@ from swarm.specs.storage.volumes import volume_mounts
 from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Mount, Rewind, Service, Volume
 
-from orchestrator.core.queries.volumes import mount_binds, volume_named
+from orchestrator.core.queries.volumes import mount_pins_tasks, volume_named
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.homes import others_in_set, report_of, slots_of
 from orchestrator.core.volumes.members import group_of, quorum_using
@@ -25,11 +25,11 @@ def _mounts(snapshot: Snapshot) -> Iterator[tuple[Service, int, str, Mount]]:
         for mount in () if service.removing else volume_mounts(service.spec.task):
             for slot in slots_of(snapshot, service):
                 name = in_slot(mount.source, service.spec.name, slot)
-                if "{{" not in name and mount_binds(snapshot, mount, volume_named(snapshot, name)):
+                if "{{" not in name and mount_pins_tasks(snapshot, mount, volume_named(snapshot, name)):
                     yield service, slot, name, mount
 
 
-def _related(snapshot: Snapshot) -> Mapping[str, frozenset[str]]:
+def _related_volumes(snapshot: Snapshot) -> Mapping[str, frozenset[str]]:
     """For the name of each volume, the names of all volumes whose data must match it, including itself."""
     used: defaultdict[object, set[str]] = defaultdict(set)
     for service, slot, name, _ in _mounts(snapshot):
@@ -46,14 +46,14 @@ def copy_sets(snapshot: Snapshot) -> Mapping[str, str]:
     copied = [each for each in snapshot.table(kinds.VOLUME) if each.spec.copies.count and each.home.node_id]
     if len(copied) <= 1:
         return {}
-    related, sets = _related(snapshot), defaultdict(list)
+    related, sets = _related_volumes(snapshot), defaultdict(list)
     for volume in copied:
         if volume.spec.name in related:
             sets[related[volume.spec.name], volume.home.node_id].append(volume.id)
     return {id_: min(ids) for ids in sets.values() if len(ids) > 1 for id_ in ids}
 
 
-def promoted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
+def volumes_promoted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
     """The other volumes of the copy set that are promoted with this one, except those of a quorum's members.
 
     If this volume has a lease, the operator need not confirm that its node is off. So only volumes with a lease follow
@@ -67,10 +67,10 @@ def failover_time(snapshot: Snapshot, volume: Volume) -> float:
     """The seconds after which the volume fails over: the longest `failover` of the volumes that move with it.
 
     Otherwise a node that returns in between would keep only some of them."""
-    return max(seconds_of(each.spec.copies.failover) for each in (volume, *promoted_with(snapshot, volume)))
+    return max(seconds_of(each.spec.copies.failover) for each in (volume, *volumes_promoted_with(snapshot, volume)))
 
 
-def ahead_of(snapshot: Snapshot, name: str, rewind: Rewind) -> Mapping[str, float]:
+def volumes_with_later_writes(snapshot: Snapshot, name: str, rewind: Rewind) -> Mapping[str, float]:
     """The volumes of the same stack or service that keep writes from the period that this one loses by `rewind`.
 
     The result is sorted by name. Each value is the time of the last such write, in seconds since the epoch. It leaves
@@ -85,7 +85,7 @@ def ahead_of(snapshot: Snapshot, name: str, rewind: Rewind) -> Mapping[str, floa
         if not mount.read_only and (service.spec.name not in users or (service.id, slot) in own)
     }
     ahead = {}
-    for other in sorted(written.intersection(_related(snapshot).get(name, ())) - {name}) if to else ():
+    for other in sorted(written.intersection(_related_volumes(snapshot).get(name, ())) - {name}) if to else ():
         volume, until = volume_named(snapshot, other), seconds_of(rewind.at)
         if seconds_of(volume.rewind.at) > to:
             until = min(until, seconds_of(volume.rewind.to))

@@ -91,16 +91,16 @@ class _ServiceVolumes:
     @cached_property
     def _named(self) -> set[str]:
         tasks = self._snapshot.tasks.of_service(self._service.id)
-        return {each.name for task in tasks for each in anonymous.written_by(task)}
+        return {each.name for task in tasks for each in anonymous.volumes_with_data(task)}
 
     @cached_property
     def _in_use(self) -> set[str]:
         tasks = (task for task in self._snapshot.tasks.of_service(self._service.id) if not is_ended(task))
-        return {each.name for task in tasks for each in (*anonymous.written_by(task), *task.inherited)}
+        return {each.name for task in tasks for each in (*anonymous.volumes_with_data(task), *task.inherited)}
 
     @cached_property
     def _not_passed_on(self) -> set[str]:
-        return set(anonymous.not_passed_on(self._snapshot, self._service))
+        return set(anonymous.names_not_inherited(self._snapshot, self._service))
 
     @cached_property
     def _entries(self) -> Mapping[str, _Entries]:
@@ -108,17 +108,17 @@ class _ServiceVolumes:
         snapshot, service = self._snapshot, self._service
         last: dict[str, tuple[str, SetAsideVolume]] = {}
         for _, tasks in snapshot.tasks.slots(service.id):
-            holder = anonymous.holder_of(tasks) if service.removing else None
+            holder = anonymous.task_holding_data(tasks) if service.removing else None
             for task in sorted(tasks, key=lambda each: each is holder):
                 # A task that was only prepared does not make its volumes newer.
                 index = _rank(task, tasks) if anonymous.has_used_volumes(task) else 0
-                for volume in _left_by(task):
+                for volume in _volumes_left_by(task):
                     if not index and volume.name in last:
                         continue
                     entry = SetAsideVolume(volume=volume, task_index=index, revision_id=task.revision_id)
                     if task is holder:
                         entry.service_name, entry.removed_index = service.spec.name, snapshot.index
-                        passes_on = anonymous.passes_on(snapshot, service, task, volume, service.spec)
+                        passes_on = anonymous.is_inherited(snapshot, service, task, volume, service.spec)
                         entry.binds = passes_on and not (volume.has_image_files or volume.is_unused)
                     moved = snapshot.volumes.by_name(volume.name)
                     last[volume.name] = (moved.home.node_id if moved else "") or task.node_id, entry
@@ -136,9 +136,9 @@ def _rank(task: Task, slot: Sequence[Task]) -> int:
     return max((each.meta.created_index + 1 for each in outlasted), default=task.meta.created_index)
 
 
-def _left_by(task: Task) -> Iterator[AnonymousVolume]:
+def _volumes_left_by(task: Task) -> Iterator[AnonymousVolume]:
     """The task's anonymous volumes with data, and those that its node has set aside. Only those of its own slot."""
-    yield from anonymous.written_by(task)
+    yield from anonymous.volumes_with_data(task)
     for each in task.status.anonymous_volumes:
         if owner_of_anonymous(each.set_aside_name) == AnonymousOwner(task.service_id, task.slot, has_image_files=True):
             yield AnonymousVolume(target=each.target, name=each.set_aside_name, has_image_files=True)
@@ -153,7 +153,7 @@ class _Candidate(NamedTuple):
     size: int  # 0: not known
 
 
-def surplus(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVolume]]) -> set[tuple[str, str]]:
+def surplus_volumes(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVolume]]) -> set[tuple[str, str]]:
     """The node id and name of each set-aside volume to remove now. Each slot and path keeps its largest and newest.
 
     `lists` has the entries of each node. Only a node that has run the slot can displace another's volume. A volume
@@ -166,9 +166,9 @@ def surplus(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVolume]]) -
             assert owner is not None
             service = snapshot.services.get(owner.service_id)
             is_busy = (service is not None and service.removing) or snapshot.volumes.by_name(name) is not None
-            if not is_busy and node_id not in snapshot.nodes.ids_not_given(name):
+            if not is_busy and node_id not in snapshot.nodes.ids_with_unassigned_volume(name):
                 index = 0 if owner.has_image_files else each.task_index  # such a name has the time of its last write
-                series[_series(node_id, name, owner)].append(_Candidate(index, name, node_id, sizes.get(name, 0)))
+                series[_series_key(node_id, name, owner)].append(_Candidate(index, name, node_id, sizes.get(name, 0)))
     found: set[tuple[str, str]] = set()
     for volumes in series.values():
         kept = max(volumes), max(volumes, key=lambda each: (each.size, each))
@@ -176,7 +176,7 @@ def surplus(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVolume]]) -
     return found
 
 
-def _series(node_id: str, name: str, owner: AnonymousOwner) -> str:
+def _series_key(node_id: str, name: str, owner: AnonymousOwner) -> str:
     """A key that the anonymous volumes of one slot and path share. For a global service, the node replaces the slot."""
     stem = (name.rpartition(".")[0] if is_superseded_volume(name) else name).rpartition("-")[0]
     return f"{stem} {owner.has_image_files} {owner.slot or node_id}"
@@ -186,7 +186,9 @@ def predecessor_of(snapshot: Snapshot, name: str, since: int) -> str:
     """The id of the last service of this name that left anonymous volumes when it was removed.
 
     Empty if there is none, or if it was removed before the Raft log index `since`."""
-    entries = (each for node in snapshot.nodes.with_anonymous() for each in node.set_aside if each.service_name == name)
+    entries = (
+        each for node in snapshot.nodes.with_anonymous_volumes() for each in node.set_aside if each.service_name == name
+    )
     last = max(entries, key=lambda each: each.removed_index, default=SetAsideVolume())
     owner = owner_of_anonymous(last.volume.name)
     return owner.service_id if owner is not None and last.removed_index >= since else ""

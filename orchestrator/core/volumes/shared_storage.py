@@ -21,8 +21,8 @@ from swarm.v1.types_pb2 import (
     TaskSpec,
 )
 
-from orchestrator.core.queries.node_filters import whole_demand
-from orchestrator.core.queries.pods import pod_of_task, sidecar_task, sidecars_of
+from orchestrator.core.queries.node_filters import full_demand
+from orchestrator.core.queries.pods import pod_revision_of, sidecar_task, sidecars_of
 from orchestrator.core.queries.singletons import may_hold_lease
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
@@ -59,7 +59,7 @@ def _is_private(mount: Mount) -> bool:
 
 def allowed_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Iterator[Node]:
     """The nodes that meet the constraints, whether or not they are available."""
-    constraints = whole_demand(snapshot, service_id, spec).constraints
+    constraints = full_demand(snapshot, service_id, spec).constraints
     return (node for node in snapshot.nodes if all(each.allows(node) for each in constraints))
 
 
@@ -77,7 +77,7 @@ def may_still_write(snapshot: Snapshot, task: Task) -> bool:
     if task.status.state < TASK_STATE_ASSIGNED or is_confirmed_stopped(task):
         return False
     ran = filter(has_run, _later_tasks(snapshot, task))
-    return not any(_may_meet(snapshot, task, each) for each in ran) and bool(shared_storage_of(snapshot, task))
+    return not any(_may_share_storage(snapshot, task, each) for each in ran) and bool(shared_storage_of(snapshot, task))
 
 
 def holds_up_successor(snapshot: Snapshot, task: Task) -> bool:
@@ -85,15 +85,15 @@ def holds_up_successor(snapshot: Snapshot, task: Task) -> bool:
     if not may_still_write(snapshot, task):
         return False
     wanted = list(filter(is_wanted, _later_tasks(snapshot, task)))
-    return not wanted or _may_meet(snapshot, task, wanted[-1])
+    return not wanted or _may_share_storage(snapshot, task, wanted[-1])
 
 
 def _later_tasks(snapshot: Snapshot, task: Task) -> Iterator[Task]:
     return (each for each in tasks_of_slot(snapshot, task) if each.meta.created_index > task.meta.created_index)
 
 
-def _may_meet(snapshot: Snapshot, old: Task, new: Task) -> bool:
-    pod = pod_of_task(snapshot, new)
+def _may_share_storage(snapshot: Snapshot, old: Task, new: Task) -> bool:
+    pod = pod_revision_of(snapshot, new)
     return pod is None or bool(_common_storage(snapshot, old, new, pod.spec.task))
 
 
@@ -103,7 +103,7 @@ def _common_storage(snapshot: Snapshot, old: Task, new: Task, spec: TaskSpec) ->
     return used & shared_storage_of(snapshot, old)
 
 
-def why_not_alone(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Waiting | None:
+def why_waits_for_old_writer(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Waiting | None:
     """The status of a task that must be the only writer of shared storage, and waits for an old task on a lost node.
 
     None if it need not wait. `spec` is that of the task's whole pod."""
@@ -132,7 +132,7 @@ def _earlier_writers(snapshot: Snapshot, task: Task) -> Iterator[Task]:
 
 def shared_storage_of(snapshot: Snapshot, task: Task) -> set[str]:
     """The shared volumes and the network directories that the task's pod writes to."""
-    revision = pod_of_task(snapshot, task)
+    revision = pod_revision_of(snapshot, task)
     mounts = () if revision is None else shared_volumes(snapshot, revision.spec.task)
     sidecars = (sidecar_task(snapshot, each.id, task) for each in sidecars_of(snapshot, task.service_id))
     writers = (*tasks_of_slot(snapshot, task), *filter(None, sidecars))  # the task itself may not have reported yet

@@ -22,7 +22,7 @@ def check_writers(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
 
     A one-off command conflicts only with services that have tasks now."""
     is_one_off = spec.task.HasField("one_off")
-    for mount in _written(spec):
+    for mount in _writable_mounts(spec):
         declared = volume_named(snapshot, mount.source).spec
         if not (
             is_single_writer(declared, mount.volume.spec) or snapshot.services.declares_single_writer(mount.source)
@@ -43,7 +43,7 @@ def check_declaration(snapshot: Snapshot, volume: types.VolumeSpec) -> None:
     users = [
         (service.spec, mount)
         for service in snapshot.services
-        for mount in _written(service.spec)
+        for mount in _writable_mounts(service.spec)
         if mount.source == volume.name and not service.removing
     ]
     names = sorted({spec.name for spec, _ in users})
@@ -81,7 +81,7 @@ def writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec, before: types.S
 
 
 def _warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[str]:
-    for mount in _written(spec):
+    for mount in _writable_mounts(spec):
         volume = volume_named(snapshot, mount.source)
         plugin = plugin_of(mount.volume.spec) or plugin_of(volume.spec)
         if not (plugin or binds(mount.volume.spec, volume.spec)) or not (
@@ -97,5 +97,5 @@ def _warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[str]:
             yield f"two tasks may write to the volume {mount.source} at once, because {why}"
 
 
-def _written(spec: types.ServiceSpec) -> Iterator[types.Mount]:
+def _writable_mounts(spec: types.ServiceSpec) -> Iterator[types.Mount]:
     return (mount for mount in volume_mounts(spec.task) if not mount.read_only)

@@ -14,7 +14,7 @@ from swarm.specs.storage.writers import writable_paths
 from swarm.specs.templates import expanded, in_slot, values_of
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, Node, Service, SlotData, Task
 
-from orchestrator.core.queries.pods import pod_of_task
+from orchestrator.core.queries.pods import pod_revision_of
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.states import has_run
 from orchestrator.core.store.task_table import SlotKey, slot_key
@@ -30,10 +30,10 @@ def tasks_of_slot(snapshot: Snapshot, task: Task) -> Sequence[Task]:
 def data_of(snapshot: Snapshot, task: Task) -> list[SlotData]:
     """Where the data of this task's slot is, the last used at the end. It includes mounts that the service no longer has."""
     stored = (snapshot.services.get(task.service_id) or Service()).slot_data
-    found = {(each.kind, each.name): _rejoined(snapshot, each) for each in stored if each.slot == task.slot}
+    found = {(each.kind, each.name): _with_rejoined_node(snapshot, each) for each in stored if each.slot == task.slot}
     past = {key: each.past_tasks for key, each in found.items()}
     for other in tasks_of_slot(snapshot, task):
-        for each in _shown_by(snapshot, other):
+        for each in _data_left_by(snapshot, other):
             key = each.kind, each.name
             if other.id not in past.get(key, ()) and not (other.passed_over and key in found):
                 found.pop(key, None)
@@ -44,7 +44,7 @@ def data_of(snapshot: Snapshot, task: Task) -> list[SlotData]:
 def data_of_service(snapshot: Snapshot, service: Service) -> Iterator[SlotData]:
     """Where each numbered slot has its volumes and directories, including the slots that scaling down has removed."""
     for slot in slot_numbers(snapshot, service):
-        yield from data_of(snapshot, in_place_of(service, slot))
+        yield from data_of(snapshot, placeholder_task(service, slot))
 
 
 def slot_numbers(snapshot: Snapshot, service: Service) -> list[int]:
@@ -53,7 +53,7 @@ def slot_numbers(snapshot: Snapshot, service: Service) -> list[int]:
     return sorted(slots - {0})
 
 
-def in_place_of(service: Service, slot: int) -> Task:
+def placeholder_task(service: Service, slot: int) -> Task:
     """A `Task` with only a service and a slot number, for the functions that take a task to identify a slot."""
     return Task(service_id=service.id, service_name=service.spec.name, slot=slot)
 
@@ -63,7 +63,7 @@ def with_data(snapshot: Snapshot, service: Service, entries: Iterable[SlotData])
     stored = {(each.slot, each.kind, each.name): each for each in service.slot_data}
     for each in entries:
         entry = stored[each.slot, each.kind, each.name] = deepcopy(each)
-        tasks = tasks_of_slot(snapshot, in_place_of(service, each.slot))
+        tasks = tasks_of_slot(snapshot, placeholder_task(service, each.slot))
         entry.past_tasks[:] = [
             task.id for task in tasks if task.status.state >= TASK_STATE_ASSIGNED and task.node_id != each.node_id
         ]
@@ -73,14 +73,14 @@ def with_data(snapshot: Snapshot, service: Service, entries: Iterable[SlotData])
     return changed
 
 
-def released(entry: SlotData, node_id: str = "") -> SlotData:
+def released_entry(entry: SlotData, node_id: str = "") -> SlotData:
     """The `SlotData` that releases a slot from this data. It then starts empty on `node_id`, by default anywhere."""
     return SlotData(slot=entry.slot, kind=entry.kind, name=entry.name, node_id=node_id)
 
 
-def _shown_by(snapshot: Snapshot, task: Task) -> Iterator[SlotData]:
+def _data_left_by(snapshot: Snapshot, task: Task) -> Iterator[SlotData]:
     """The data that a task has left on its node."""
-    node, pod = snapshot.nodes.get(task.node_id), pod_of_task(snapshot, task)
+    node, pod = snapshot.nodes.get(task.node_id), pod_revision_of(snapshot, task)
     if node is None or pod is None:
         return
 
@@ -97,7 +97,7 @@ def _shown_by(snapshot: Snapshot, task: Task) -> Iterator[SlotData]:
         yield from (entry(SlotData.KIND_DIRECTORY, normpath(each)) for each in paths)
 
 
-def _rejoined(snapshot: Snapshot, entry: SlotData) -> SlotData:
+def _with_rejoined_node(snapshot: Snapshot, entry: SlotData) -> SlotData:
     """A copy of the entry. If its node was removed and that host has joined again, the copy has the new node's id."""
     current = deepcopy(entry)
     if entry.hostname:

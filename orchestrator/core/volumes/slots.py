@@ -32,16 +32,16 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.node_filters import demand_of
 from orchestrator.core.queries.replica_volumes import Sharing, sharing_of
-from orchestrator.core.queries.volumes import declaration_of, mount_binds
+from orchestrator.core.queries.volumes import declaration_of, mount_pins_tasks
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import has_run, is_confirmed_stopped
-from orchestrator.core.volumes.contents import conflict_on, ignored_nodes, nodes_with
+from orchestrator.core.volumes.contents import conflict_on, ignored_nodes, nodes_reporting_volume
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.slot_data import data_of, tasks_of_slot
 from orchestrator.core.volumes.writers import volume_names
 
 
-class Primary(NamedTuple):
+class SlotNode(NamedTuple):
     """The node with a slot's data, or else the node where the slot ran last."""
 
     node_id: str
@@ -62,7 +62,11 @@ def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True
     `with_fresh` includes caches, for which no task waits."""
     for mount in volume_mounts(task):
         declared = declaration_of(snapshot, mount)
-        if is_directory(mount.volume.spec, declared.spec) if with_fresh else mount_binds(snapshot, mount, declared):
+        if (
+            is_directory(mount.volume.spec, declared.spec)
+            if with_fresh
+            else mount_pins_tasks(snapshot, mount, declared)
+        ):
             yield mount.source
 
 
@@ -75,28 +79,28 @@ def volumes_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> list[SlotData]
     return [each for each in found if each.kind == SlotData.KIND_VOLUME and each.name in names]
 
 
-def primary_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Primary | None:
+def find_slot_node(snapshot: Snapshot, task: Task, spec: TaskSpec) -> SlotNode | None:
     """The node of the swarm that has the data of a task's slot, or else where the slot ran last. None if any node will do."""
     known = volumes_of(snapshot, task, spec)
     if used := next((each for each in known if each.node_id in snapshot.nodes), None):
-        return Primary(used.node_id, used.name)
+        return SlotNode(used.node_id, used.name)
     if directory := next(
         (each for each in directories_of(snapshot, task) if each.data.node_id in snapshot.nodes), None
     ):
-        return Primary(directory.data.node_id, directory=directory.data.name)
+        return SlotNode(directory.data.node_id, directory=directory.data.name)
     if task.slot and not task.node_id:
         names, sources = {each.name for each in known}, local_volumes(snapshot, spec, with_fresh=False)
         new = [each for each in sources if in_slot(each, task.service_name, task.slot) not in names]
         for source in new:
-            if left := _left_behind(snapshot, task, spec, source):
+            if left := _node_with_unclaimed_volume(snapshot, task, spec, source):
                 return left
-        if cloned := _cloned(snapshot, task, spec, new):
+        if cloned := _node_with_cloned_volume(snapshot, task, spec, new):
             return cloned
     ran = [other for other in tasks_of_slot(snapshot, task) if has_run(other) and other.node_id in snapshot.nodes]
-    return Primary(ran[-1].node_id) if ran else None
+    return SlotNode(ran[-1].node_id) if ran else None
 
 
-def _cloned(snapshot: Snapshot, task: Task, spec: TaskSpec, sources: Sequence[str]) -> Primary | None:
+def _node_with_cloned_volume(snapshot: Snapshot, task: Task, spec: TaskSpec, sources: Sequence[str]) -> SlotNode | None:
     """The node to which the data of one of these volumes was cloned, if the task belongs to a cloned stack.
 
     The clone's further replicas and its checks would find no data elsewhere."""
@@ -106,11 +110,11 @@ def _cloned(snapshot: Snapshot, task: Task, spec: TaskSpec, sources: Sequence[st
     for volume in stack.copy.volumes:
         node = snapshot.nodes.get(volume.node_id)
         if volume.name in sources and node and all(each.allows(node) for each in demand_of(spec).constraints):
-            return Primary(node.id, volume.name)
+            return SlotNode(node.id, volume.name)
     return None
 
 
-def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) -> Primary | None:
+def _node_with_unclaimed_volume(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) -> SlotNode | None:
     """A node that has the volume although no service uses it there. Slot 1 gets the best one.
 
     Nodes whose reports the managers do not trust come last, so they only get slots that would start empty. Before them
@@ -142,11 +146,11 @@ def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) ->
     has_siblings = any(slot != task.slot for slot, _ in snapshot.tasks.slots(task.service_id))
     is_exclusive = service is not None and has_siblings and sharing_of(snapshot, service) is Sharing.EXCLUSIVE
     others = sorted(ranked, key=lambda node: has_no_files(snapshot, node, name)) if is_exclusive else ()
-    free = (node for node in (ranked[place], *others) if not is_taken(snapshot, task, source, node.id))
-    return next((Primary(node.id, name) for node in free), None)
+    free = (node for node in (ranked[place], *others) if not is_used_by_other_slot(snapshot, task, source, node.id))
+    return next((SlotNode(node.id, name) for node in free), None)
 
 
-def is_taken(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
+def is_used_by_other_slot(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
     """Whether the node's volume belongs to another slot or service than the task's. `source`: its name in the spec."""
     if "{{" in source:
         return False
@@ -159,7 +163,7 @@ def is_taken(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
     return False
 
 
-def has_data_on(snapshot: Snapshot, task: Task, spec: TaskSpec, primary: Primary) -> bool:
+def has_data_on(snapshot: Snapshot, task: Task, spec: TaskSpec, primary: SlotNode) -> bool:
     """Whether the slot has files on that node which it would lack elsewhere.
 
     A node that is down may have files that it never reported."""
@@ -210,19 +214,19 @@ def has_single_slot(service: Service, name: str) -> bool:
     )
 
 
-def primaries_of(snapshot: Snapshot, service: Service, name: str) -> set[str]:
+def nodes_last_using_volume(snapshot: Snapshot, service: Service, name: str) -> set[str]:
     """The ids of the nodes where the service's tasks last used the volume. Only its primary node, if it has one."""
     volume = snapshot.table(kinds.VOLUME).by_name(name)
     if volume is not None and volume.home.node_id:
         return {volume.home.node_id}
     found = set()
     for _, tasks in snapshot.tasks.slots(service.id):
-        slot_node = primary_of(snapshot, tasks[-1], service.spec.task)
+        slot_node = find_slot_node(snapshot, tasks[-1], service.spec.task)
         names = [
             in_slot(each, service.spec.name, tasks[-1].slot) for each in local_volumes(snapshot, service.spec.task)
         ]
         if slot_node is not None and slot_node.volume and name in names:
-            holders = {node.id for node in nodes_with(snapshot, name)}
+            holders = {node.id for node in nodes_reporting_volume(snapshot, name)}
             # The slot may have continued with its other volumes, or wait for that.
             found |= holders if len(holders) == 1 and slot_node.volume != name else {slot_node.node_id}
     return found

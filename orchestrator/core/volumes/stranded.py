@@ -22,14 +22,14 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.node_filters import whole_demand
-from orchestrator.core.queries.pods import main_of, sidecars_of, whole_pod
+from orchestrator.core.queries.node_filters import full_demand
+from orchestrator.core.queries.pods import main_of, merged_pod_revision, sidecars_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.homes import possible_users, users_of, volumes_with_primary
-from orchestrator.core.volumes.slot_data import in_place_of, slot_numbers, tasks_of_slot
-from orchestrator.core.volumes.slots import local_volumes, primary_of, volumes_of
+from orchestrator.core.volumes.slot_data import placeholder_task, slot_numbers, tasks_of_slot
+from orchestrator.core.volumes.slots import find_slot_node, local_volumes, volumes_of
 from orchestrator.core.volumes.writers import volume_names
 
 _STRANDED_ON: WeakKeyDictionary[Snapshot, dict[str, set[str]]] = WeakKeyDictionary()
@@ -53,7 +53,7 @@ def places_of_service(snapshot: Snapshot, service: Service, names: Collection[st
     return _places(snapshot, service, set(names).__contains__)
 
 
-def stranded_on(snapshot: Snapshot, names: Collection[str]) -> dict[str, set[str]]:
+def stranded_nodes_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, set[str]]:
     """For each volume, the ids of the nodes where a slot has it but cannot run. Cached, as each waiting task asks."""
     known = _STRANDED_ON.setdefault(snapshot, {})
     for name, places in _places_by_volume(snapshot, [each for each in names if each not in known]).items():
@@ -83,26 +83,33 @@ def _places(snapshot: Snapshot, service: Service, is_asked: Callable[[str], bool
     sources = [each for each in local_volumes(snapshot, spec, with_fresh=False) if "{{" in each or is_asked(each)]
     for slot in slot_numbers(snapshot, service) if sources else ():
         if names := list(filter(is_asked, (in_slot(each, service.spec.name, slot) for each in sorted(sources)))):
-            yield from (DataPlace(service, each) for each in _where(snapshot, in_place_of(service, slot), spec, names))
+            yield from (
+                DataPlace(service, each)
+                for each in _locate_volumes(snapshot, placeholder_task(service, slot), spec, names)
+            )
 
 
 def _anonymous_places(snapshot: Snapshot, service: Service) -> Iterator[DataPlace]:
-    for each in () if service.removing else anonymous.of_service(snapshot, service):
+    for each in () if service.removing else anonymous.required_by_service(snapshot, service):
         if slot := each.holder.slot:
             yield DataPlace(service, SlotData(slot=slot, name=each.name, node_id=each.node_id))
 
 
 def _with_sidecars(snapshot: Snapshot, service: Service) -> TaskSpec:
     sidecars = [snapshot.revisions[each.revision_id] for each in sidecars_of(snapshot, service.id)]
-    return whole_pod(snapshot.revisions[service.revision_id], sidecars).spec.task if sidecars else service.spec.task
+    return (
+        merged_pod_revision(snapshot.revisions[service.revision_id], sidecars).spec.task
+        if sidecars
+        else service.spec.task
+    )
 
 
-def _where(snapshot: Snapshot, task: Task, spec: TaskSpec, names: Sequence[str]) -> Iterator[SlotData]:
+def _locate_volumes(snapshot: Snapshot, task: Task, spec: TaskSpec, names: Sequence[str]) -> Iterator[SlotData]:
     volumes = volumes_with_primary(snapshot, spec, task.service_name, task.slot)
     homes = {each.spec.name: each.home.node_id for each in volumes}
     known = {each.name: each for each in volumes_of(snapshot, task, spec)}
     is_new = any(not homes.get(name) and name not in known for name in names)
-    slot_node = primary_of(snapshot, task, spec) if is_new else None
+    slot_node = find_slot_node(snapshot, task, spec) if is_new else None
     for name in names:
         if home := homes.get(name):
             yield SlotData(slot=task.slot, name=name, node_id=home)
@@ -130,7 +137,7 @@ def has_one_place(snapshot: Snapshot, volume: Volume) -> bool:
     return not is_spread and len(nodes) <= 1
 
 
-def stranded(snapshot: Snapshot, places: Sequence[DataPlace]) -> list[DataPlace]:
+def stranded_places(snapshot: Snapshot, places: Sequence[DataPlace]) -> list[DataPlace]:
     """The `places` on nodes that are down or removed. If there are none, those whose slots cannot run there anyway."""
     lost = [each for each in places if _is_lost(snapshot, each)]
     return lost or [each for each in places if is_stranded(snapshot, each)]
@@ -141,10 +148,10 @@ def is_stranded(snapshot: Snapshot, place: DataPlace) -> bool:
     if _is_lost(snapshot, place):
         return True
     service = main_of(snapshot, place.service.id) or place.service
-    live = [task for task in tasks_of_slot(snapshot, in_place_of(service, place.data.slot)) if is_live(task)]
+    live = [task for task in tasks_of_slot(snapshot, placeholder_task(service, place.data.slot)) if is_live(task)]
     if any(cause_of(task.status) == TASK_CAUSE_AWAITS_DATA for task in live):
         return True
-    node, demand = snapshot.nodes[place.data.node_id], whole_demand(snapshot, service.id, service.spec.task)
+    node, demand = snapshot.nodes[place.data.node_id], full_demand(snapshot, service.id, service.spec.task)
     is_kept_off = node.spec.availability == AVAILABILITY_DRAIN or not all(
         each.allows(node) for each in demand.constraints
     )

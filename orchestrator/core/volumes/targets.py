@@ -21,7 +21,7 @@ class Targets:
     def __init__(self, snapshot: Snapshot, users: Users, group: Group, rooms: Rooms) -> None:
         self._snapshot, self._users, self._group, self._rooms = snapshot, users, group, rooms
 
-    def able(self) -> Iterator[Node]:
+    def eligible_nodes(self) -> Iterator[Node]:
         """The other nodes that can run the group's tasks if they have room."""
         return filter(self.is_able, self._snapshot.nodes)
 

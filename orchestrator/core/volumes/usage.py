@@ -11,9 +11,9 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_ended
 from orchestrator.core.store.tables import anonymous_volumes
-from orchestrator.core.volumes.anonymous import written_by
+from orchestrator.core.volumes.anonymous import volumes_with_data
 from orchestrator.core.volumes.contents import (
-    nodes_with,
+    nodes_reporting_volume,
 )
 
 
@@ -42,7 +42,7 @@ def tasks_using(snapshot: Snapshot, node_id: str = "") -> Mapping[tuple[str, str
     for task in snapshot.tasks.on_node(node_id) if node_id else snapshot.tasks:
         spec = spec_with_volumes(task.revision_id)
         if (spec is not None or task.status.anonymous_volumes) and not is_ended(task):
-            names = {each.name for each in written_by(task) if not each.is_unused}
+            names = {each.name for each in volumes_with_data(task) if not each.is_unused}
             for name in names if spec is None else names | _volumes_of(task, spec, snapshot):
                 found.setdefault((task.node_id, name), []).append(task)
     return found
@@ -73,8 +73,8 @@ def _anonymous_volumes_of(snapshot: Snapshot, service: types.Service) -> set[str
     """The names of the service's anonymous volumes with data, except those that are set aside.
 
     It also reads the tasks, because a node's report may be truncated."""
-    names = {each.name for task in snapshot.tasks.of_service(service.id) for each in written_by(task)}
-    nodes = snapshot.nodes.with_anonymous(service.id)
+    names = {each.name for task in snapshot.tasks.of_service(service.id) for each in volumes_with_data(task)}
+    nodes = snapshot.nodes.with_anonymous_volumes(service.id)
     names.update(
         name for node in nodes for name, owner in anonymous_volumes(node).items() if owner.service_id == service.id
     )
@@ -86,7 +86,7 @@ def holders_of(snapshot: Snapshot, volume: str) -> list[types.Node]:
     declared = snapshot.table(kinds.VOLUME).by_name(volume) or types.Volume()
     if primary := snapshot.nodes.get(declared.home.node_id):
         return [primary]
-    holders, using = nodes_with(snapshot, volume), tasks_using(snapshot)
+    holders, using = nodes_reporting_volume(snapshot, volume), tasks_using(snapshot)
 
     def used_at(node: types.Node) -> int:
         return max((each.used_at.seconds for each in node.description.used_volumes if each.name == volume), default=0)

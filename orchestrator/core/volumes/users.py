@@ -14,9 +14,9 @@ from orchestrator.core.queries.pods import main_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live, is_wanted
 from orchestrator.core.volumes import anonymous
-from orchestrator.core.volumes.contents import nodes_with
+from orchestrator.core.volumes.contents import nodes_reporting_volume
 from orchestrator.core.volumes.directories import directories_of_service
-from orchestrator.core.volumes.slots import Primary, has_no_files, is_taken, primary_of, volumes_of
+from orchestrator.core.volumes.slots import SlotNode, find_slot_node, has_no_files, is_used_by_other_slot, volumes_of
 
 RELEASED = "released"  # in place of a node, for a slot that has given up its volume and is about to get a new one
 type Owner = tuple[str, int]  # the id of a service and a slot; a sidecar has those of its pod
@@ -35,7 +35,7 @@ class User:
 
 
 @dataclass(frozen=True)
-class Mounted:
+class MountedVolume:
     """A volume in the spec of a service."""
 
     service: Service
@@ -49,7 +49,7 @@ class Mounted:
 
 
 @dataclass
-class _Data:
+class _SlotLocations:
     """Caches where the slot of a task has its volumes, because a task may have many."""
 
     snapshot: Snapshot
@@ -62,9 +62,9 @@ class _Data:
         return {each.name: each.node_id or RELEASED for each in volumes_of(self.snapshot, self.task, self.spec)}
 
     @cached_property
-    def primary(self) -> Primary | None:
+    def primary(self) -> SlotNode | None:
         """The node with the slot's data, or else the node where the slot ran last."""
-        return primary_of(self.snapshot, self.task, self.spec)
+        return find_slot_node(self.snapshot, self.task, self.spec)
 
 
 class Users:
@@ -74,9 +74,9 @@ class Users:
         self._snapshot = snapshot
         self._users: dict[str, Sequence[User]] = {}
         self._places: dict[str, Mapping[Owner, str]] = {}
-        self._data: dict[tuple[str, str], _Data] = {}  # by the ids of the task and the service
+        self._data: dict[tuple[str, str], _SlotLocations] = {}  # by the ids of the task and the service
 
-    def mounts(self, name: str) -> Sequence[Mounted]:
+    def mounts(self, name: str) -> Sequence[MountedVolume]:
         return self._mounts.get(name, ())
 
     def labels(self, name: str) -> Mapping[str, str]:
@@ -109,7 +109,7 @@ class Users:
         return self._places[name].get(owner, "")
 
     @cached_property
-    def _mounts(self) -> Mapping[str, Sequence[Mounted]]:
+    def _mounts(self) -> Mapping[str, Sequence[MountedVolume]]:
         found = defaultdict(list)
         for service in self._snapshot.services:
             for name, mounted in () if service.removing else self._mounted_by(service):
@@ -127,22 +127,22 @@ class Users:
     def _owner(self, service: Service, slot: int) -> Owner:
         return (main_of(self._snapshot, service.id) or service).id, slot
 
-    def _mounted_by(self, service: Service) -> Iterator[tuple[str, Mounted]]:
-        for each in anonymous.of_service(self._snapshot, service):
-            yield each.name, Mounted(service, VolumeSpec(), each.holder.slot)
+    def _mounted_by(self, service: Service) -> Iterator[tuple[str, MountedVolume]]:
+        for each in anonymous.required_by_service(self._snapshot, service):
+            yield each.name, MountedVolume(service, VolumeSpec(), each.holder.slot)
         for mount in volume_mounts(service.spec.task):
             if "{{" not in mount.source:
-                yield mount.source, Mounted(service, mount.volume.spec)
+                yield mount.source, MountedVolume(service, mount.volume.spec)
                 continue
             for _, (*_, task) in self._snapshot.tasks.slots(service.id):
                 name = in_slot(mount.source, service.spec.name, task.slot)
                 if "{{" not in name:
-                    yield name, Mounted(service, mount.volume.spec, task.slot)
+                    yield name, MountedVolume(service, mount.volume.spec, task.slot)
                 elif node := self._snapshot.nodes.get(self._node_of(task, service, name)):
                     name = expanded(name, values_of(task, service.spec, node.description))
-                    yield name, Mounted(service, mount.volume.spec, task.slot, follows_slot=False)
+                    yield name, MountedVolume(service, mount.volume.spec, task.slot, follows_slot=False)
 
-    def _slots(self, mounted: Mounted, name: str) -> Iterator[User]:
+    def _slots(self, mounted: MountedVolume, name: str) -> Iterator[User]:
         service = mounted.service
         slots = sorted(self._snapshot.tasks.slots(service.id), key=lambda each: each[1][-1].meta.created_index)
         last = {tasks[-1].slot: tasks for _, tasks in slots}  # of a job, those of its last run
@@ -157,29 +157,37 @@ class Users:
         if not last:
             yield User(service, 1, self._owner(service, 1), "", is_live=False, is_kept=False)
 
-    def _moved_away(self, task: Task, service: Service, name: str, primary: Primary) -> str:
+    def _node_after_drain(self, task: Task, service: Service, name: str, primary: SlotNode) -> str:
         """The id of the node to which a drain moved the volume, away from the slot's host directory.
 
         That can happen while no service uses the volume. Empty unless it is certain: the directory's node lacks the
         volume, and only one node has it without a directory."""
-        holders = {node.id for node in nodes_with(self._snapshot, name) if not has_no_files(self._snapshot, node, name)}
+        holders = {
+            node.id
+            for node in nodes_reporting_volume(self._snapshot, name)
+            if not has_no_files(self._snapshot, node, name)
+        }
         bound = {each.data.node_id for each in directories_of_service(self._snapshot, service)}
-        free = [node_id for node_id in holders - bound if not is_taken(self._snapshot, task, name, node_id)]
+        free = [
+            node_id for node_id in holders - bound if not is_used_by_other_slot(self._snapshot, task, name, node_id)
+        ]
         return free[0] if len(free) == 1 and primary.node_id not in holders and not task.node_id else ""
 
     def _node_of(self, task: Task, service: Service, name: str) -> str:
         volume = self._snapshot.volumes.in_slot(name, service.spec.name, task.slot)
         if volume is not None and volume.home.node_id:
             return volume.home.node_id
-        if node_id := next((each.node_id for each in anonymous.of_task(self._snapshot, task) if each.name == name), ""):
+        if node_id := next(
+            (each.node_id for each in anonymous.inherited_by_task(self._snapshot, task) if each.name == name), ""
+        ):
             return node_id
-        data = self._data.setdefault((task.id, service.id), _Data(self._snapshot, task, service.spec.task))
+        data = self._data.setdefault((task.id, service.id), _SlotLocations(self._snapshot, task, service.spec.task))
         if name in data.nodes:
             return data.nodes[name]
         slot_node = data.primary
         if slot_node is None or not slot_node.volume:
-            stray = self._moved_away(task, service, name, slot_node) if slot_node and slot_node.directory else ""
+            stray = self._node_after_drain(task, service, name, slot_node) if slot_node and slot_node.directory else ""
             return stray or (task.node_id if is_live(task) and not task.status.cause else "")
-        if slot_node.volume != name and len(holders := nodes_with(self._snapshot, name)) == 1:
+        if slot_node.volume != name and len(holders := nodes_reporting_volume(self._snapshot, name)) == 1:
             return holders[0].id  # a new slot finds each of its volumes where it was left
         return slot_node.node_id

@@ -24,12 +24,12 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.anonymous import Inherited, awaited_until
+from orchestrator.core.volumes.anonymous import InheritedVolume, awaited_until
 from orchestrator.core.volumes.contents import (
     ContentsConflict,
     candidates,
@@ -40,11 +40,11 @@ from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.homes import (
     MISSING,
     copies_of,
-    is_gone,
+    describe_loss,
     is_lost,
+    is_missing_on_primary,
     stops_service,
     volumes_with_primary,
-    where_lost,
 )
 from orchestrator.core.volumes.locations import Location
 from orchestrator.core.volumes.members import quorum_using
@@ -82,15 +82,15 @@ def needs_user(task: Task) -> bool:
     return (remedy := remedy_of(task)) is not None and remedy.cause != Remedy.CAUSE_UNSPECIFIED
 
 
-def waits_at(snapshot: Snapshot, spec: TaskSpec, location: Location, why: str) -> Waiting:
+def status_for_location(snapshot: Snapshot, spec: TaskSpec, location: Location, why: str) -> Waiting:
     """Builds the status of a task whose data is on a node that cannot run it. `why` follows the node's name in it."""
     match location.data:
         case Volume() as volume:
             return _waits_for_primary(snapshot, volume, why)
-        case Inherited() as inherited:
+        case InheritedVolume() as inherited:
             return _waits_for_anonymous(snapshot, inherited, why)
         case SlotData() as data:
-            return waits_for(snapshot, data, why)
+            return status_for_slot_data(snapshot, data, why)
     if (node := snapshot.nodes.get(location.node_id)) is None:
         return Waiting("it shares a volume with replicas that wait for a removed node")
     name = min((each for each in local_volumes(snapshot, spec, with_fresh=False) if "{{" not in each), default="")
@@ -98,7 +98,7 @@ def waits_at(snapshot: Snapshot, spec: TaskSpec, location: Location, why: str) -
     return awaits_data(Remedy.KIND_NODE_UNUSABLE, SlotData(name=name, node_id=node.id), problem)
 
 
-def waits_for(snapshot: Snapshot, data: SlotData, why: str) -> Waiting:
+def status_for_slot_data(snapshot: Snapshot, data: SlotData, why: str) -> Waiting:
     """Builds the status of a task that waits for a host directory, or for a volume without a primary node.
 
     `why` says why the data's node cannot run the task, and follows the node's name in the sentence."""
@@ -125,17 +125,17 @@ def _on_primary(volume: Volume) -> SlotData:
     return SlotData(name=volume.spec.name, node_id=volume.home.node_id)
 
 
-def _waits_for_anonymous(snapshot: Snapshot, each: Inherited, why: str) -> Waiting:
+def _waits_for_anonymous(snapshot: Snapshot, each: InheritedVolume, why: str) -> Waiting:
     node = snapshot.nodes[each.node_id]
     if node.status.state == NODE_STATE_READY and not node.description.shutting_down:
-        return waits_for(snapshot, SlotData(name=each.name, node_id=node.id), why)
+        return status_for_slot_data(snapshot, SlotData(name=each.name, node_id=node.id), why)
     message = f"no suitable node: its data at {each.volume.target} is on {node_name(node)}, which {why}"
     if node.status.state == NODE_STATE_DOWN:
         message += f"; from {show_time(awaited_until(snapshot, each), '')} it may start empty elsewhere"
     return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
 
 
-def why_removed(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Waiting | None:
+def why_waits_for_removed_node(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Waiting | None:
     """The status of a task whose slot has data on a node that was removed. None if it has none."""
     volumes = list(volumes_with_primary(snapshot, spec, task.service_name, task.slot))
     if lost := next((each for each in volumes if each.home.node_id and each.home.node_id not in snapshot.nodes), None):
@@ -144,7 +144,7 @@ def why_removed(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Waiting | Non
     plain = (each for each in volumes_of(snapshot, task, spec) if each.name not in with_home)
     for data in (*plain, *(each.data for each in directories_of(snapshot, task))):
         if data.node_id and data.node_id not in snapshot.nodes:
-            return waits_for(snapshot, data, REMOVED)
+            return status_for_slot_data(snapshot, data, REMOVED)
     return None
 
 
@@ -160,7 +160,7 @@ def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
     return awaits_data(Remedy.KIND_FILES_MISSING, SlotData(name=name, node_id=node.id), problem)
 
 
-def waits_for_choice(snapshot: Snapshot, name: str, conflict: ContentsConflict) -> Waiting:
+def status_for_conflict(snapshot: Snapshot, name: str, conflict: ContentsConflict) -> Waiting:
     """The status of a task whose volume has newer or diverged contents."""
     volume = volume_named(snapshot, name)
     may_end = conflict.may_be_late_report or volume.home.promoted_node_id
@@ -173,13 +173,17 @@ def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | No
     for volume in volumes:
         if has_unknown_backups(snapshot, volume):
             return Waiting(f"waits until the managers have looked at the backups of its volume {volume.spec.name}")
-        if has_primary(volume) and not volume.home.node_id and (problem := undecided(snapshot, volume)):
+        if (
+            has_primary(volume)
+            and not volume.home.node_id
+            and (problem := describe_undecided_contents(snapshot, volume))
+        ):
             problem = f"its volume {volume.spec.name} {problem}"
             return awaits_data(Remedy.KIND_CONFLICT, _on_primary(volume), problem, Remedy.CAUSE_CHOICE)
     return None
 
 
-def undecided(snapshot: Snapshot, volume: Volume) -> str:
+def describe_undecided_contents(snapshot: Snapshot, volume: Volume) -> str:
     """Lists the contents of a volume without a primary node, none of which is certainly the newest.
 
     The text follows the volume's name in a sentence. Empty if the volume has no contents."""
@@ -191,8 +195,8 @@ def undecided(snapshot: Snapshot, volume: Volume) -> str:
 
 def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
     """Why the task cannot start on the primary node of its volumes, whatever the state of that node. None if it can."""
-    if gone := next((volume for volume in volumes if is_gone(snapshot, volume)), None):
-        reason = f"its volume {gone.spec.name} {where_lost(snapshot, gone)}"
+    if gone := next((volume for volume in volumes if is_missing_on_primary(snapshot, volume)), None):
+        reason = f"its volume {gone.spec.name} {describe_loss(snapshot, gone)}"
         return awaits_data(Remedy.KIND_FILES_MISSING, _on_primary(gone), reason)
     primaries = {volume.home.node_id: volume.spec.name for volume in volumes}
     where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in primaries.items()]
@@ -217,22 +221,21 @@ def _why_apart(snapshot: Snapshot, volumes: Sequence[Volume], where: Sequence[st
 
     It names a lost or conflicting volume first, because that cannot move."""
     if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
-        reason = f"its volume {lost.spec.name} {where_lost(snapshot, lost)}"
+        reason = f"its volume {lost.spec.name} {describe_loss(snapshot, lost)}"
         return awaits_data(Remedy.KIND_NODE_UNUSABLE, _on_primary(lost), reason)
     for volume in volumes:
         if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
-            return waits_for_choice(snapshot, volume.spec.name, conflict)
+            return status_for_conflict(snapshot, volume.spec.name, conflict)
     if moving := next((volume for volume in volumes if volume.home.next_node_id), None):
         return _waits_for_move(snapshot, moving)
     reason = f"its volumes are on different nodes ({', '.join(where)})"
     return awaits_data(Remedy.KIND_VOLUMES_APART, _on_primary(volumes[0]), reason)
 
 
-def stayed_behind(snapshot: Snapshot, name: str, holder: Node, here: Node) -> Waiting:
+def status_for_split_data(snapshot: Snapshot, name: str, holder: Node, here: Node) -> Waiting:
     """The status of a task that would start on `here` with an empty volume, although `holder` has its contents."""
-    problem = (
-        f"its volume {name} is on {reference(snapshot, holder)}, but its other data is on {reference(snapshot, here)}"
-    )
+    with_volume, with_rest = node_reference(snapshot, holder), node_reference(snapshot, here)
+    problem = f"its volume {name} is on {with_volume}, but its other data is on {with_rest}"
     return awaits_data(
         Remedy.KIND_STAYED_BEHIND, SlotData(name=name, node_id=holder.id), problem, other_node_id=here.id
     )

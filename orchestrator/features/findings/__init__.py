@@ -29,17 +29,17 @@ from orchestrator.features.findings.network.encryption import encryption_finding
 from orchestrator.features.findings.network.paths import path_findings, reported_paths
 from orchestrator.features.findings.network.subnets import subnet_findings
 from orchestrator.features.findings.routes.floating import floating_findings
-from orchestrator.features.findings.routes.proxies import proxy_findings, record_findings
+from orchestrator.features.findings.routes.proxies import dns_record_findings, proxy_findings
 from orchestrator.features.findings.routes.sites import site_findings
 from orchestrator.features.findings.routes.traffic import traffic_findings
 from orchestrator.features.findings.stacks.clones import clone_findings, without_alerts_of_clones
 from orchestrator.features.findings.stacks.gaps import gap_findings
-from orchestrator.features.findings.stacks.recent_releases import name_releases
+from orchestrator.features.findings.stacks.recent_releases import add_release_advice
 from orchestrator.features.findings.stacks.releases import release_findings
 from orchestrator.features.findings.stacks.sources import source_findings
 from orchestrator.features.findings.stacks.unfinished import unfinished_findings
 from orchestrator.features.findings.storage.anonymous import anonymous_volume_findings
-from orchestrator.features.findings.storage.backups import backup_findings, restore_findings, set_findings
+from orchestrator.features.findings.storage.backups import backup_findings, backup_set_findings, restore_findings
 from orchestrator.features.findings.storage.comparisons import comparison_findings
 from orchestrator.features.findings.storage.majorities import majority_findings
 from orchestrator.features.findings.storage.plugins import plugin_findings
@@ -70,7 +70,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
     with faults.guard(f"{STEP} with clones"):
         found = list(without_alerts_of_clones(snapshot, found))
     with faults.guard(f"{STEP} with recent releases"):
-        name_releases(snapshot, found, observed, now)
+        add_release_advice(snapshot, found, observed, now)
     faults.end_round()
     found += unchecked_findings(snapshot, faults.found)
     once = {finding.SerializeToString(): finding for finding in found}  # services may share a volume
@@ -104,7 +104,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "traffic": lambda: traffic_findings(snapshot, observed.failing),
         "proxies": lambda: proxy_findings(snapshot),
         "floating addresses": lambda: floating_findings(snapshot),
-        "DNS records": lambda: record_findings(snapshot, observed),
+        "DNS records": lambda: dns_record_findings(snapshot, observed),
         "sites": lambda: site_findings(snapshot, now),
         "images": lambda: image_findings(snapshot, now),
         "trust rules": lambda: trust_findings(snapshot),
@@ -114,7 +114,7 @@ def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Cal
         "mounts of projects": lambda: project_file_findings(snapshot),
         "gaps in protection": lambda: gap_findings(snapshot),
         "backups": lambda: backup_findings(snapshot, now),
-        "backup sets": lambda: set_findings(snapshot),
+        "backup sets": lambda: backup_set_findings(snapshot),
         "reading backups back": lambda: read_back_findings(snapshot, now),
         "dates in the future": lambda: future_findings(snapshot, now),
         "restores": lambda: restore_findings(snapshot),

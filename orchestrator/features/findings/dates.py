@@ -26,7 +26,7 @@ class Dates:
 
     def __init__(self, file: Path | None = None) -> None:
         self._file = file
-        self._dates = {} if file is None else _read(file)
+        self._dates = {} if file is None else _read_dates(file)
         self._written = dict(self._dates)
 
     def stamp(self, findings: Iterable[Finding], now: float) -> None:
@@ -58,7 +58,7 @@ class Dates:
                 log.warning("the dates of the findings cannot be kept for the next start: %s", error)
 
 
-def _read(file: Path) -> dict[Key, float]:
+def _read_dates(file: Path) -> dict[Key, float]:
     try:
         return {(type_, name, kind): float(at) for type_, name, kind, at in json.loads(file.read_bytes())}
     except FileNotFoundError:

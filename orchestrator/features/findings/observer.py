@@ -22,19 +22,19 @@ from orchestrator.core.consensus import Consensus, Member
 from orchestrator.core.queries.standby import may_serve_original
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.faults import STRICT, Faults
-from orchestrator.core.store.threads import in_thread
+from orchestrator.core.store.threads import run_scan
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.managers import lost_managers
 from orchestrator.features.findings.cluster.nodes import losses, times_of_losses
-from orchestrator.features.findings.cluster.silence import address_to_examine, is_unheard
+from orchestrator.features.findings.cluster.silence import address_to_examine, is_down_without_known_cause
 from orchestrator.features.findings.dates import Dates
 from orchestrator.features.findings.finding import Compared, Failing, Reading, ReadingKey, Unscraped
 from orchestrator.features.findings.routes.traffic import (
     RECENT_WINDOW,
     SHORT_WINDOW,
+    choose_traffic_windows,
     failing_services,
     has_errors,
-    newest_sufficient,
 )
 
 TRAFFIC_INTERVAL = 5.0  # seconds between two questions to the proxies
@@ -117,11 +117,11 @@ class Observer:
             if leadership.is_leader or not leadership.leader_id or self._failing or number % FOLLOWER_ROUNDS == 0:
                 traffic, recent = await read(self._store.snapshot(), WINDOW), Traffic()
                 if has_errors(traffic):
-                    traffic = newest_sufficient(traffic, await read(self._store.snapshot(), SHORT_WINDOW))
+                    traffic = choose_traffic_windows(traffic, await read(self._store.snapshot(), SHORT_WINDOW))
                     recent = await read(self._store.snapshot(), RECENT_WINDOW)
                 before, now = self._failing, self._clock.wall()
                 decide = partial(failing_services, traffic=traffic, recent=recent, before=before, now=now)
-                self._failing = await in_thread(self._store.snapshot(), decide)
+                self._failing = await run_scan(self._store.snapshot(), decide)
             await sleep_about(TRAFFIC_INTERVAL)
 
     async def watch_start(self, knows_nodes: Callable[[], bool]) -> None:
@@ -189,13 +189,15 @@ class Observer:
         lost = lost_managers(self._consensus.status())
         nodes = filter(None, map(snapshot.nodes.get, {*snapshot.nodes.ids_in(NODE_STATE_DOWN), *lost}))
         silent = (
-            node for node in nodes if (node.id in lost or is_unheard(node)) and not may_serve_original(snapshot, node)
+            node
+            for node in nodes
+            if (node.id in lost or is_down_without_known_cause(node)) and not may_serve_original(snapshot, node)
         )
         return {node.id: address for node in silent if (address := address_to_examine(node))}
 
     async def findings(self) -> list[Finding]:
         """Computes the current findings with their dates, the most urgent first."""
         now = self._clock.wall()
-        found = await in_thread(self._store.snapshot(), partial(all_findings, observed=self.observed(), now=now))
+        found = await run_scan(self._store.snapshot(), partial(all_findings, observed=self.observed(), now=now))
         self.dates.stamp(found, now)
         return found

@@ -8,15 +8,15 @@ from swarm.identity.peers import Peer, Role
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.teams.sight import Sight
-from orchestrator.features.findings.cluster.nodes import node_state
+from orchestrator.features.findings.cluster.nodes import node_state_finding
 from orchestrator.features.findings.finding import CRITICAL, NOTE, most_urgent_first
 
-_UNKNOWN = (("swarm", "not-checked"), ("swarm", "just-started"))
+_INCOMPLETE_STATUS_KINDS = (("swarm", "not-checked"), ("swarm", "just-started"))
 _FREE_SPACE = "delete files that your services no longer need, or ask an administrator to free space on {node}"
 # The problems of a node that harm its tasks, with advice for members. The texts of others may name the things of other teams.
 _NODE_ADVICE = {
@@ -43,7 +43,7 @@ def with_teams(snapshot: Snapshot, findings: list[Finding]) -> list[Finding]:
     return findings
 
 
-def seen_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Peer, now: float) -> list[Finding]:
+def visible_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Peer, now: float) -> list[Finding]:
     """The findings that the caller may see.
 
     A team member sees the findings of the member's teams, and some findings of the nodes that run their tasks. A member
@@ -51,11 +51,17 @@ def seen_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Peer,
     if not is_team_member(caller):
         return list(findings)
     sight = Sight(snapshot, caller)
-    own = (each for each in findings if sight.sees(each.type, each.name) or (each.type, each.kind) in _UNKNOWN)
-    return most_urgent_first([*_of_nodes(snapshot, findings, sight.view(), now), *own])
+    own = (
+        each
+        for each in findings
+        if sight.sees(each.type, each.name) or (each.type, each.kind) in _INCOMPLETE_STATUS_KINDS
+    )
+    return most_urgent_first([*_node_findings_for_member(snapshot, findings, sight.view(), now), *own])
 
 
-def _of_nodes(snapshot: Snapshot, findings: Sequence[Finding], seen: Snapshot, now: float) -> Iterator[Finding]:
+def _node_findings_for_member(
+    snapshot: Snapshot, findings: Sequence[Finding], seen: Snapshot, now: float
+) -> Iterator[Finding]:
     tasks = (task for service_id in seen.services.ids() for task in snapshot.tasks.of_service(service_id))
     holding = {task.node_id for task in tasks if is_wanted(task)}
     nodes = {node_name(node): node for node in snapshot.nodes if node.id in holding}
@@ -64,11 +70,11 @@ def _of_nodes(snapshot: Snapshot, findings: Sequence[Finding], seen: Snapshot, n
             continue
         # Administrators get only the manager's finding if its whole node is down.
         is_lost_manager = (each.type, each.kind) == ("manager", "unreachable")
-        found = node_state(snapshot, nodes[each.name], now) if is_lost_manager else each
+        found = node_state_finding(snapshot, nodes[each.name], now) if is_lost_manager else each
         if found is not None and found.type == "node" and found.kind in _NODE_ADVICE:
             shown = Finding()
             shown.CopyFrom(found)
-            shown.advice = _NODE_ADVICE[found.kind].format(node=reference(snapshot, nodes[each.name]))
+            shown.advice = _NODE_ADVICE[found.kind].format(node=node_reference(snapshot, nodes[each.name]))
             if shown.severity != CRITICAL:  # the member's tasks still work, so `status` must not fail their scripts
                 shown.severity, shown.note = NOTE, True
             yield shown

@@ -6,7 +6,7 @@ from swarm.rules.forecast_outcomes import NEEDS_PERSON, UNKNOWN
 from swarm.v1.overview_pb2 import Effect
 from swarm.v1.types_pb2 import Node, Service
 
-from orchestrator.core.images.catalog import kept_only_on
+from orchestrator.core.images.catalog import images_only_on
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.failover_images import failover_volumes, images_of
 from orchestrator.features.forecast.playing import Play
@@ -14,7 +14,7 @@ from orchestrator.features.forecast.playing import Play
 
 def image_effects(play: Play) -> Iterator[Effect]:
     """Yields an effect for each named image that only the lost nodes keep."""
-    for name in sorted({name for name, _ in kept_only_on(play.before, set(filter(play.is_lost, play.node_ids)))}):
+    for name in sorted({name for name, _ in images_only_on(play.before, set(filter(play.is_lost, play.node_ids)))}):
         advice = "keep the means to build them again, or push them to a registry"
         yield Effect(type="image", name=name, outcome=NEEDS_PERSON, reason="no other node keeps it", advice=advice)
 
@@ -23,7 +23,7 @@ def failed_fetches(play: Play, services: Sequence[Service]) -> list[Effect]:
     """The effects of images that a node failed to fetch, if the service's volumes would fail over to that node."""
     effects: dict[str, Effect] = {}
     for service in services:
-        for node in _successors(play, service):
+        for node in _new_primary_nodes(play, service):
             needed = {(service.id, image.name, image.digest) for image in images_of(play.before, service)}
             for failure in node.description.failed_fetches:
                 if (failure.service_id, failure.name, failure.digest) in needed:
@@ -37,7 +37,7 @@ def failed_fetches(play: Play, services: Sequence[Service]) -> list[Effect]:
     return list(effects.values())
 
 
-def _successors(play: Play, service: Service) -> list[Node]:
+def _new_primary_nodes(play: Play, service: Service) -> list[Node]:
     """The nodes that become the primary nodes of the service's volumes."""
     leaving = (each for each in failover_volumes(play.before, service) if each.home.node_id in play.node_ids)
     moved = filter(None, (play.after.volumes.get(each.id) for each in leaving))

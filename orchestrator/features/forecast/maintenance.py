@@ -14,12 +14,12 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Maintenance, Shortage, SlowTask
 
 from orchestrator.core.consensus import ConsensusStatus
-from orchestrator.core.controllers.disruption import BlockingSlot, holding_on
+from orchestrator.core.controllers.disruption import BlockingSlot, slots_blocking_stop
 from orchestrator.core.controllers.drains import drained_tasks, is_being_replaced
 from orchestrator.core.controllers.progress import TaskCounts
-from orchestrator.core.controllers.rebalancing import moves_away
+from orchestrator.core.controllers.rebalancing import plan_moves_away
 from orchestrator.core.images import catalog
-from orchestrator.core.images.holders import missing_holders
+from orchestrator.core.images.holders import missing_holder_count
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.stopping_tasks import describe_deadline, grace_period_of, is_still_stopping
@@ -32,7 +32,7 @@ from orchestrator.core.volumes.node_data import data_of_node
 from orchestrator.core.volumes.refusals import why_not_replace
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.cluster.managers import lost_managers, voters
-from orchestrator.features.forecast.report import loss_of
+from orchestrator.features.forecast.report import loss_scenario
 
 LONG_GRACE_PERIOD = 60.0  # seconds; with a longer one, a task should not keep its host's other services down
 
@@ -45,8 +45,8 @@ def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusSta
     last_ones = [each.problem for each in (*copies, *images) if each.involves_node]
     return Maintenance(
         shortages=[*_missing_tasks(snapshot, node), *copies, *images],
-        holds=[*_holds(snapshot, node, consensus, now), *last_ones],
-        remains=[*_remains(snapshot, node, now), *last_ones],
+        holds=[*_reasons_not_to_stop(snapshot, node, consensus, now), *last_ones],
+        remains=[*_describe_remaining_work(snapshot, node, now), *last_ones],
         is_up=node.status.state == types.NODE_STATE_READY and not node.description.shutting_down,
         voters=sorted(set(voters(consensus)) - lost_managers(consensus)),
         refusal=why_not_replace(snapshot, node),
@@ -58,7 +58,7 @@ def _slow_tasks(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[Sl
     tasks = () if node.status.state == types.NODE_STATE_DOWN else snapshot.tasks.on_node(node.id)
     running = (task for task in tasks if task.status.state == types.TASK_STATE_RUNNING)
     slow = sorted((task for task in running if grace_period_of(snapshot, task) > LONG_GRACE_PERIOD), key=name_of_task)
-    targets = {move.task.id: move.node_id for move in moves_away(snapshot, list(filter(is_live, slow)), now)}
+    targets = {move.task.id: move.node_id for move in plan_moves_away(snapshot, list(filter(is_live, slow)), now)}
     for task in slow:
         is_stopping = is_still_stopping(snapshot, task)
         yield SlowTask(
@@ -112,8 +112,10 @@ def _missing_images(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
     for image in sorted(catalog.table(snapshot), key=lambda each: each.id):
         for variant in image.variants:
             can_return = any(each.confirmed and each.node_id in snapshot.nodes for each in variant.holders)
-            if can_return and (missing := missing_holders(snapshot, image, variant)):
-                name = catalog.used_as(snapshot, image) or min((each.name for each in image.names), default=image.id)
+            if can_return and (missing := missing_holder_count(snapshot, image, variant)):
+                name = catalog.name_in_use(snapshot, image) or min(
+                    (each.name for each in image.names), default=image.id
+                )
                 yield Shortage(
                     id=variant.image_id,
                     missing=missing,
@@ -122,8 +124,8 @@ def _missing_images(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
                 )
 
 
-def _holds(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Iterator[str]:
-    if not loss_of([node], consensus, now).keeps_quorum:
+def _reasons_not_to_stop(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now: float) -> Iterator[str]:
+    if not loss_scenario([node], consensus, now).keeps_quorum:
         for node_id in sorted(lost_managers(consensus)):
             yield f"the quorum needs {node_name(node)} while {snapshot.nodes.name_of(node_id)} is unreachable"
     for other in snapshot.nodes:
@@ -133,11 +135,11 @@ def _holds(snapshot: Snapshot, node: types.Node, consensus: ConsensusStatus, now
     staying = {each.task.id for each in drained_tasks(snapshot, node, now) if each.lacks_successor}
     for task in snapshot.tasks.on_node(node.id):
         is_together = (in_reboot or task.id in staying) and not has_low_priority(snapshot, task.service_name)
-        if holding := holding_on(snapshot, task, now, in_reboot=is_together):
-            yield _why_held(task, holding)
+        if holding := slots_blocking_stop(snapshot, task, now, in_reboot=is_together):
+            yield _why_task_must_not_stop(task, holding)
 
 
-def _why_held(task: types.Task, holding: Sequence[BlockingSlot]) -> str:
+def _why_task_must_not_stop(task: types.Task, holding: Sequence[BlockingSlot]) -> str:
     name, first = name_of_task(task), holding[0]
     if not first.is_serving:
         return f"{name} must not stop while {first.name} does not serve"
@@ -147,7 +149,7 @@ def _why_held(task: types.Task, holding: Sequence[BlockingSlot]) -> str:
     return f"their quorum cannot do without {some_of([each.name for each in holding])}; to separate them: {command}"
 
 
-def _remains(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[str]:
+def _describe_remaining_work(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[str]:
     staying = {each.task.id: each.why_stays for each in drained_tasks(snapshot, node, now)}
     for each in data_of_node(snapshot, node):
         if each.must_leave:

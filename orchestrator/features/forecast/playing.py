@@ -22,7 +22,7 @@ from orchestrator.core.store import Change, SetTaskStatus, Snapshot, Update, cop
 from orchestrator.core.store.snapshot import Stamp, apply_changes
 from orchestrator.core.store.states import is_ended, is_serving, is_wanted
 from orchestrator.core.store.task_table import slot_key
-from orchestrator.core.volumes.contents import reported_by
+from orchestrator.core.volumes.contents import contents_reported_by
 from orchestrator.core.volumes.homes import report_of, volumes_with_primary
 
 HORIZON = 600.0  # seconds that are played after the longest failover time
@@ -30,7 +30,7 @@ MAX_ROUNDS = 1000
 MIN_STEP = 0.05  # of the time played so far, so that a frequent job costs few rounds before a late failover
 
 
-def marked_down(node: types.Node, now: float) -> Change:
+def change_to_mark_down(node: types.Node, now: float) -> Change:
     lost = copy_of(node)
     if is_out_of_service(lost):  # its tasks still run, and hold back their successors
         lost.status.ClearField("cause")
@@ -62,7 +62,7 @@ def _is_up(snapshot: Snapshot, node_id: str) -> bool:
     return node_id in snapshot.nodes and snapshot.nodes[node_id].status.state != types.NODE_STATE_DOWN
 
 
-def _stops_elsewhere(snapshot: Snapshot, node_ids: Collection[str]) -> dict[str, float]:
+def _stop_deadlines_on_other_nodes(snapshot: Snapshot, node_ids: Collection[str]) -> dict[str, float]:
     """The deadlines of the stopping tasks on other nodes that share a slot with a task of these nodes, by task id."""
     return {
         other.id: stop_deadline(snapshot, other)
@@ -73,7 +73,7 @@ def _stops_elsewhere(snapshot: Snapshot, node_ids: Collection[str]) -> dict[str,
     }
 
 
-class _SameHolders(ImageHolders):
+class _FixedImageHolders(ImageHolders):
     """A stand-in that never changes the holders of images.
 
     No agent fetches an image here, so new holders would change nothing. And each image's timer would cost a round."""
@@ -93,10 +93,12 @@ class Play:
         self.outages: dict[str, float] = {}  # by service id: the seconds for which it had no ready task
         self.is_complete = True
         self._began = self.now = now
-        self._core = ControlCore(id_source(random.Random(f"forecast {before.index}")), image_holders=_SameHolders())
+        self._core = ControlCore(
+            id_source(random.Random(f"forecast {before.index}")), image_holders=_FixedImageHolders()
+        )
         self._core.volume_primaries.max_idle_moves = 0  # no task depends on them, and a node may have hundreds
         self._down_since: dict[str, float] = {}
-        self._stops_at = _stops_elsewhere(before, node_ids)
+        self._stops_at = _stop_deadlines_on_other_nodes(before, node_ids)
         # The tasks that agents must look at.
         self._changed = {task.id for node_id in node_ids for task in before.tasks.on_node(node_id)}
 
@@ -107,19 +109,19 @@ class Play:
     def run(self, changes: Sequence[Change]) -> None:
         self._commit(changes)
         if self.has_quorum:
-            self._settle()
+            self._run_until_idle()
         else:
-            self._commit(list(self._expired_leases()))
+            self._commit(list(self._fail_tasks_with_leases()))
 
     def shut_down(self, marks: Sequence[Change]) -> None:
         """Simulates a clean shutdown: applies `marks`, lets the managers replace the tasks, then marks the nodes down.
 
         Managers on these nodes still vote while the tasks are replaced."""
         self._commit(marks)
-        self._settle()
-        self.run([marked_down(self.after.nodes[node_id], self.now) for node_id in self.node_ids])
+        self._run_until_idle()
+        self.run([change_to_mark_down(self.after.nodes[node_id], self.now) for node_id in self.node_ids])
 
-    def _settle(self) -> None:
+    def _run_until_idle(self) -> None:
         volumes = [each for each in self.before.table(kinds.VOLUME) if each.home.node_id in self.node_ids]
         end = self.now + HORIZON + max((seconds_of(each.spec.copies.failover) for each in volumes), default=0.0)
         end = max([end, *(at + HORIZON for at in self._stops_at.values())])
@@ -190,7 +192,7 @@ class Play:
             others = [each for each in target.description.volumes if each.name != name]
             target.description.ClearField("volumes")
             target.description.volumes.extend([*others, held])
-            for source in reported_by(self.after.nodes[home.node_id], name):
+            for source in contents_reported_by(self.after.nodes[home.node_id], name):
                 if source.is_own:
                     target.description.contents.append(source.contents)
                     copied = target.description.contents[-1]
@@ -203,7 +205,7 @@ class Play:
             return [Update(target), Update(sender)]
         return []
 
-    def _expired_leases(self) -> Iterator[Change]:
+    def _fail_tasks_with_leases(self) -> Iterator[Change]:
         """Fails the tasks whose leases expire.
 
         Without a leader, agents stop singletons, and the tasks whose volumes could fail over."""

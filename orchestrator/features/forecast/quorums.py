@@ -20,7 +20,7 @@ from orchestrator.features.forecast.volumes import MORE_MANAGERS
 _DECLARE = f"if they replicate each other, give them the label {QUORUM_LABEL}=NAME, and no failover"
 
 
-def judge_member(play: Play, quorum: Quorum, effect: Effect, volumes: list[Effect]) -> None:
+def set_member_outcome(play: Play, quorum: Quorum, effect: Effect, volumes: list[Effect]) -> None:
     """Sets the outcome in `effect` for a service that is a member of a quorum.
 
     `volumes` has the effects on its lost volumes. The list is cleared if a majority still has their data."""
@@ -42,11 +42,11 @@ def judge_member(play: Play, quorum: Quorum, effect: Effect, volumes: list[Effec
         effect.reason = f"its quorum {quorum.name} keeps only {left}, until the others start on other nodes"
         effect.seconds = ceil(round(max(play.outages.get(each.service.id, 0.0) for each in before), 3))
     else:
-        effect.outcome, effect.advice = NEEDS_PERSON, _to_survive(play, before)
+        effect.outcome, effect.advice = NEEDS_PERSON, _advice_to_survive(play, before)
         effect.reason = f"its quorum {quorum.name} keeps only {left}, which is no majority"
 
 
-def _to_survive(play: Play, members: Sequence[QuorumMember]) -> str:
+def _advice_to_survive(play: Play, members: Sequence[QuorumMember]) -> str:
     if len(members) < 3 or len(play.node_ids) > 1:
         return f"run {2 * len(play.node_ids) + 1} members, each on its own host"
     if not all(each.is_healthy for each in members):
@@ -55,20 +55,20 @@ def _to_survive(play: Play, members: Sequence[QuorumMember]) -> str:
     return "give each member its own host: " + swarmctl("service rebalance {}", names)
 
 
-def doubt_volumes(
+def adjust_member_volume_effects(
     peers: Sequence[ServiceSpec], volumes: Sequence[Effect], *, others_stay: bool, is_declared: bool
 ) -> None:
     """Adjusts the effects on the lost volumes of a cluster's member, whose peers may have the same data.
 
     The advice must not suggest a failover, which could break the cluster."""
     for volume in volumes:
-        volume.advice = "" if is_declared else f"{_guess(peers)}; {_DECLARE}"
+        volume.advice = "" if is_declared else f"{_describe_cluster_guess(peers)}; {_DECLARE}"
         if others_stay and volume.outcome == NEEDS_PERSON:
             volume.outcome, volume.reason = UNKNOWN, "other tasks may have the same data"
             volume.ClearField("data_since")
 
 
-def _guess(peers: Sequence[ServiceSpec]) -> str:
+def _describe_cluster_guess(peers: Sequence[ServiceSpec]) -> str:
     if len(peers) == 1:
         return f"the replicas of {peers[0].name} look like a cluster, but that is a guess"
     return f"{some_of([each.name for each in peers])} look like a cluster, but that is a guess"

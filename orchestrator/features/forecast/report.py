@@ -14,7 +14,7 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.cluster.managers import lost_managers, voters
 from orchestrator.features.forecast.domains import domain_effects
 from orchestrator.features.forecast.images import failed_fetches, image_effects
-from orchestrator.features.forecast.playing import Play, marked_down
+from orchestrator.features.forecast.playing import Play, change_to_mark_down
 from orchestrator.features.forecast.services import service_effects
 from orchestrator.features.forecast.volumes import data_effects, lost_data
 
@@ -35,17 +35,17 @@ class Scenario(NamedTuple):
     refusal: str = ""  # of the real command
 
 
-def loss_of(nodes: Sequence[types.Node], consensus: ConsensusStatus, now: float) -> Scenario:
+def loss_scenario(nodes: Sequence[types.Node], consensus: ConsensusStatus, now: float) -> Scenario:
     """The scenario in which all these nodes fail at once. `now` is the wall-clock time."""
     left = set(voters(consensus)) - lost_managers(consensus) - {node.id for node in nodes}
-    return Scenario(nodes, [marked_down(node, now) for node in nodes], 2 * len(left) > len(voters(consensus)))
+    return Scenario(nodes, [change_to_mark_down(node, now) for node in nodes], 2 * len(left) > len(voters(consensus)))
 
 
-def reboot_of(node: types.Node, consensus: ConsensusStatus, now: float) -> Scenario:
+def reboot_scenario(node: types.Node, consensus: ConsensusStatus, now: float) -> Scenario:
     """The scenario of a reboot, until the host is back."""
     marked = copy_of(node)
     marked.description.shutting_down = True
-    return loss_of([node], consensus, now)._replace(changes=[Update(marked)], shuts_down=True)
+    return loss_scenario([node], consensus, now)._replace(changes=[Update(marked)], shuts_down=True)
 
 
 def forecast(
@@ -98,7 +98,8 @@ def _worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
     if not found:
         return ""
     worst = min(
-        found, key=lambda each: (rank(each.effects[0]), not _gone_back_alone(each), _urgency(each.effects[0])[1])
+        found,
+        key=lambda each: (rank(each.effects[0]), not _first_mismatched_volume(each), _urgency(each.effects[0])[1]),
     )
     first = worst.effects[0]
     if is_note and first.outcome == UNKNOWN:
@@ -110,7 +111,7 @@ def _worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
     if first.type in ("volume", "directory"):
         subject = f"the {first.type} {subject}"
     text = f"without {some_of(worst.nodes, 3)}, {_SUMMARIES[first.outcome].format(subject)}"
-    alone = _gone_back_alone(worst) if first.outcome == LOSES_DATA else None
+    alone = _first_mismatched_volume(worst) if first.outcome == LOSES_DATA else None
     return f"{text}, and {alone.name} would no longer match {some_of(alone.ahead, 1)}" if alone else text
 
 
@@ -123,5 +124,5 @@ def _is_guess(effect: Effect) -> bool:
     return effect.outcome == RETURNS and bool(effect.advice)
 
 
-def _gone_back_alone(found: Forecast) -> Effect | None:
+def _first_mismatched_volume(found: Forecast) -> Effect | None:
     return next((each for each in found.effects if each.ahead), None)

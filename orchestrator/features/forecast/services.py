@@ -11,17 +11,17 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
-from orchestrator.core.controllers.disruption import lasting_hold
-from orchestrator.core.controllers.drains import drain_hold
+from orchestrator.core.controllers.disruption import find_lasting_block
+from orchestrator.core.controllers.drains import find_drain_block
 from orchestrator.core.controllers.progress import TaskCounts
-from orchestrator.core.queries.node_filters import whole_demand
+from orchestrator.core.queries.node_filters import full_demand
 from orchestrator.core.services.update_defaults import clients_of, open_ports
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.copies import can_run
 from orchestrator.core.volumes.members import group_of
 from orchestrator.core.volumes.node_data import NodeData
 from orchestrator.features.forecast.playing import Play, missing_image
-from orchestrator.features.forecast.quorums import doubt_volumes, judge_member
+from orchestrator.features.forecast.quorums import adjust_member_volume_effects, set_member_outcome
 from orchestrator.features.forecast.volumes import MORE_MANAGERS, data_effects
 
 
@@ -39,42 +39,42 @@ def service_effects(play: Play, services: Sequence[types.Service], data: Sequenc
         peers = group_of(play.before, service.spec) if lost or quorum else []
         if peers:
             stay = (each for peer in peers for each in play.after.services.named(peer.name) if after.of(each).healthy)
-            doubt_volumes(peers, lost, others_stay=any(stay), is_declared=bool(quorum))
+            adjust_member_volume_effects(peers, lost, others_stay=any(stay), is_declared=bool(quorum))
         if quorum and service.spec in peers and not is_idle and play.is_complete:
-            judge_member(play, quorum, effect, lost)
+            set_member_outcome(play, quorum, effect, lost)
         elif not is_idle:
-            _judge(play, service, effect, lost, after.problem(service))
+            _set_outcome(play, service, effect, lost, after.problem(service))
         for volume in lost:
             volumes.setdefault(volume.name, volume)
-    _follow_dependencies(play.before, services, effects)
+    _propagate_to_clients(play.before, services, effects)
     return [*effects.values(), *volumes.values()]
 
 
-def _judge(play: Play, service: types.Service, effect: Effect, volumes: Sequence[Effect], problem: str) -> None:
+def _set_outcome(play: Play, service: types.Service, effect: Effect, volumes: Sequence[Effect], problem: str) -> None:
     if not play.is_complete:
         effect.outcome, effect.reason = UNKNOWN, "the forecast needed too many steps"
         return
     if is_job(service.spec):
-        demand = whole_demand(play.after, service.id, service.spec.task)
+        demand = full_demand(play.after, service.id, service.spec.task)
         runs = play.has_quorum and any(can_run(node, [demand]) for node in play.after.nodes)
         runs = runs and not missing_image(play.after, service.spec.task)
     elif not effect.ready_before and not volumes:
         effect.outcome, effect.reason = UNKNOWN, "it has no ready task now"
         return
     elif effect.ready_after and service.id not in play.outages:
-        _judge_survivor(play, service, effect, volumes)
+        _set_outcome_without_outage(play, service, effect, volumes)
         return
     elif runs := bool(effect.ready_after):
-        _judge_replaced(play, service, effect)
+        _set_outcome_after_replacement(play, service, effect)
     for volume in volumes:
         if runs or volume.outcome != LOSES_DATA:
             inherit(effect, volume)
     if not runs and all(each.outcome == LOSES_DATA for each in volumes):  # so no volume is the cause
         effect.outcome = NEEDS_PERSON
-        effect.reason, effect.advice = _obstacle(play, service, problem)
+        effect.reason, effect.advice = _why_no_ready_task(play, service, problem)
 
 
-def _judge_survivor(play: Play, service: types.Service, effect: Effect, volumes: Sequence[Effect]) -> None:
+def _set_outcome_without_outage(play: Play, service: types.Service, effect: Effect, volumes: Sequence[Effect]) -> None:
     """Completes the effect on a service that had a ready task all the time."""
     if effect.ready_after < effect.ready_before:
         effect.reason = f"it keeps {effect.ready_after} of {effect.ready_before} tasks"
@@ -87,14 +87,14 @@ def _judge_survivor(play: Play, service: types.Service, effect: Effect, volumes:
     elif effect.reason and not play.has_quorum:
         effect.outcome, effect.advice = UNKNOWN, MORE_MANAGERS
         effect.reason += ", but no manager takes the lost ones out of the load balancers"
-    elif hold := drain_hold(play.after, service, play.now, play.node_ids):
+    elif hold := find_drain_block(play.after, service, play.now, play.node_ids):
         effect.reason, effect.advice = hold
         effect.is_left_running = True
-    elif hold := lasting_hold(play.after, service, play.now):
+    elif hold := find_lasting_block(play.after, service, play.now):
         effect.reason, effect.advice = hold
 
 
-def _judge_replaced(play: Play, service: types.Service, effect: Effect) -> None:
+def _set_outcome_after_replacement(play: Play, service: types.Service, effect: Effect) -> None:
     effect.outcome, effect.reason = RETURNS, "its tasks start on another node"
     effect.seconds = ceil(round(play.outages[service.id], 3))
     for mount in service.spec.task.container.mounts:
@@ -102,7 +102,7 @@ def _judge_replaced(play: Play, service: types.Service, effect: Effect) -> None:
             effect.outcome, effect.reason = UNKNOWN, f"its new host may have other files in {mount.source}"
 
 
-def _obstacle(play: Play, service: types.Service, problem: str) -> tuple[str, str]:
+def _why_no_ready_task(play: Play, service: types.Service, problem: str) -> tuple[str, str]:
     """Why the service gets no ready task, and what would prevent that."""
     if not play.has_quorum:
         return "the managers have no quorum", MORE_MANAGERS
@@ -111,7 +111,7 @@ def _obstacle(play: Play, service: types.Service, problem: str) -> tuple[str, st
     return problem or "no other node can run it", swarmctl("service explain {}", service.spec.name)
 
 
-def _follow_dependencies(snapshot: Snapshot, services: Sequence[types.Service], effects: Mapping[str, Effect]) -> None:
+def _propagate_to_clients(snapshot: Snapshot, services: Sequence[types.Service], effects: Mapping[str, Effect]) -> None:
     """Passes the effects on services on to their clients. The loop ends, because effects only get worse."""
     affected = [each for each in services if effects[each.spec.name].outcome != UNAFFECTED]
     dependents: dict[str, list[types.Service]] = {}
@@ -123,8 +123,8 @@ def _follow_dependencies(snapshot: Snapshot, services: Sequence[types.Service], 
         needed = affected.pop()
         if is_job(needed.spec):
             continue  # running tasks no longer need it
-        known = _clients(snapshot, dependents, needed)
-        follow = inherit if known else _doubt
+        known = _known_clients(snapshot, dependents, needed)
+        follow = inherit if known else _inherit_possible_effect
         for client in known or neighbours.possible_clients(needed, effects[needed.spec.name]):
             effect = effects.get(client.spec.name)
             is_active = effect is not None and (effect.ready_before or client.spec.schedule.cron)
@@ -132,7 +132,7 @@ def _follow_dependencies(snapshot: Snapshot, services: Sequence[types.Service], 
                 affected.append(client)
 
 
-def _clients(
+def _known_clients(
     snapshot: Snapshot, dependents: Mapping[str, Sequence[types.Service]], needed: types.Service
 ) -> list[types.Service]:
     """The services that name this one's address or depend on it, also through a job such as a migration."""
@@ -148,7 +148,7 @@ class _Neighbours:
         self._on: dict[tuple[str, str], list[types.Service]] = {}
         self._doubted: set[tuple[tuple[str, str], str]] = set()  # with the outcome of the cause
         for service in services:
-            for place in self._places(service):
+            for place in self._stack_networks(service):
                 self._on.setdefault(place, []).append(service)
 
     def possible_clients(self, needed: types.Service, cause: Effect) -> Iterator[types.Service]:
@@ -158,18 +158,18 @@ class _Neighbours:
         network is yielded once for each outcome, because repeating an outcome changes nothing."""
         if needed.spec.routes or needed.spec.ports or not open_ports(self._snapshot, needed):
             return
-        for place in self._places(needed):
+        for place in self._stack_networks(needed):
             if (place, cause.outcome) not in self._doubted:
                 self._doubted.add((place, cause.outcome))
                 yield from self._on[place]
 
     @staticmethod
-    def _places(service: types.Service) -> list[tuple[str, str]]:
+    def _stack_networks(service: types.Service) -> list[tuple[str, str]]:
         stack = service.spec.labels.get(STACK_LABEL)
         return [(stack, each.network) for each in service.spec.task.networks] if stack else []
 
 
-def _doubt(effect: Effect, cause: Effect) -> bool:
+def _inherit_possible_effect(effect: Effect, cause: Effect) -> bool:
     """Worsens the effect on a service that may depend on the service of `cause`. Returns whether it changed `effect`.
 
     The new outcome is never worse than that of the cause."""

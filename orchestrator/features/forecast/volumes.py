@@ -10,7 +10,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
 
-from orchestrator.core.queries.advice import origin_of, reference
+from orchestrator.core.queries.advice import node_reference, origin_of
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.homes import (
@@ -23,9 +23,9 @@ from orchestrator.core.volumes.homes import (
 )
 from orchestrator.core.volumes.members import group_of
 from orchestrator.core.volumes.node_data import NodeData, data_of_node
-from orchestrator.core.volumes.sets import ahead_of
-from orchestrator.core.volumes.slots import primaries_of
-from orchestrator.features.findings.storage.remedies import to_set_copies
+from orchestrator.core.volumes.sets import volumes_with_later_writes
+from orchestrator.core.volumes.slots import nodes_last_using_volume
+from orchestrator.features.findings.storage.remedies import command_to_set_copies
 from orchestrator.features.forecast.playing import Play
 
 MORE_MANAGERS = "add managers, so that a majority is left: " + swarmctl("node promote NODE")
@@ -58,25 +58,25 @@ def _data_effect(play: Play, data: NodeData) -> Effect:
         effect.outcome, effect.reason = LOSES_DATA, "it is anonymous, so its task starts without it on another node"
         effect.advice = "mount a named volume at its path, so that the task waits for its data"
     else:
-        return _effect(play, data.name, data.node_id)
+        return _volume_effect(play, data.name, data.node_id)
     return effect
 
 
-def _effect(play: Play, name: str, node_id: str) -> Effect:
+def _volume_effect(play: Play, name: str, node_id: str) -> Effect:
     after, volume = play.after, volume_named(play.after, name)
-    effect = Effect(type="volume", name=name, outcome=NEEDS_PERSON, advice=_advice(play, volume))
+    effect = Effect(type="volume", name=name, outcome=NEEDS_PERSON, advice=_advice_for_copies(play, volume))
     is_backup_lost = volume.backup.node_id == node_id and left_behind(volume, "another node") is not None
     if volume.home.node_id != node_id and volume.home.contents_at.ToNanoseconds():
         effect.outcome, effect.advice = LOSES_DATA, ""
         effect.reason = f"its copy on {after.nodes.name_of(volume.home.node_id)} takes over"
         effect.data_since.CopyFrom(volume.home.contents_at)
-        if ahead := list(ahead_of(after, name, volume.rewind)):
+        if ahead := list(volumes_with_later_writes(after, name, volume.rewind)):
             effect.ahead.extend(ahead)
             effect.reason += f", but later writes remain in {some_of(ahead)}, so their data may not match"
-            effect.advice = _to_go_back_together(
+            effect.advice = _advice_to_fail_over_together(
                 play, volume_named(play.before, name), volume_named(play.before, ahead[0])
             )
-        effect.reason += _doubts(play, volume.home.comparison)
+        effect.reason += _comparison_caveat(play, volume.home.comparison)
     elif (copy := newest_copy(after, volume)) is not None:
         effect.reason = f"its copy on {node_name(copy.node)} does not take over by itself"
         effect.data_since.CopyFrom(copy.held.contents_at)
@@ -86,7 +86,7 @@ def _effect(play: Play, name: str, node_id: str) -> Effect:
                 f"its copy on {node_name(copy.node)} takes over only if it is newer than the latest backup, "
                 "which the managers do not know yet"
             )
-        effect.reason += _doubts(play, copy.held.comparison)
+        effect.reason += _comparison_caveat(play, copy.held.comparison)
     elif volume.backup.HasField("contents_at") and not is_backup_lost:
         effect.reason = "only its backup is left"
         effect.data_since.CopyFrom(volume.backup.contents_at)
@@ -95,30 +95,30 @@ def _effect(play: Play, name: str, node_id: str) -> Effect:
     return effect
 
 
-def _doubts(play: Play, comparison: types.CopyComparison) -> str:
+def _comparison_caveat(play: Play, comparison: types.CopyComparison) -> str:
     """Continues a sentence about a copy, if it has a known difference or its comparison is overdue."""
     return (
         f"; that copy {last_compared(comparison)}" if comparison.differing or is_overdue(comparison, play.now) else ""
     )
 
 
-def _to_go_back_together(play: Play, volume: types.Volume, ahead: types.Volume) -> str:
+def _advice_to_fail_over_together(play: Play, volume: types.Volume, ahead: types.Volume) -> str:
     """The advice that makes `volume` and `ahead` return to the same moment in a failover.
 
     `ahead` is a volume that would otherwise keep later writes."""
     before, name = play.before, ahead.spec.name
     user = min(users_of(before, ahead), key=lambda each: each.spec.name)
-    is_apart = primaries_of(before, user, name) != {volume.home.node_id}
+    is_apart = nodes_last_using_volume(before, user, name) != {volume.home.node_id}
     if group_of(before, user.spec) or (is_apart and has_slot_volumes(user.spec.task)):
         return f"keep data that must match {name} in that service, or in an object store"
     if is_apart:
-        node = reference(before, before.nodes[volume.home.node_id])
+        node = node_reference(before, before.nodes[volume.home.node_id])
         return "keep them on one node: " + swarmctl("service move {} {}", user.spec.name, node)
     for each in (volume, ahead):
         if each.spec.copies.before:
             command = swarmctl("volume update --before {} --after {} {}", "", "", each.spec.name)
             return f"copy them in one freeze: {origin_of(before, each.spec.labels).lasting(command)}"
-    return _advice(play, ahead)
+    return _advice_for_copies(play, ahead)
 
 
 def _may_have_caught_up(play: Play, volume: types.Volume, copy: CompleteCopy) -> bool:
@@ -132,8 +132,8 @@ def _may_have_caught_up(play: Play, volume: types.Volume, copy: CompleteCopy) ->
     return is_copied and is_behind and play.has_quorum and volume.spec.copies.HasField("failover")
 
 
-def _advice(play: Play, volume: types.Volume) -> str:
+def _advice_for_copies(play: Play, volume: types.Volume) -> str:
     name, copies = volume.spec.name, volume.spec.copies
     if not copies.count or not copies.HasField("failover"):
-        return to_set_copies(play.after, volume, copies.count or 1, failover="30s")
+        return command_to_set_copies(play.after, volume, copies.count or 1, failover="30s")
     return "check its copies: " + swarmctl("volume inspect {}", name) if play.has_quorum else MORE_MANAGERS

@@ -26,7 +26,7 @@ VALIDITY = 90 * DAY
 _SITE = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "swarm site")])
 
 
-def missing_keys(snapshot: Snapshot, now: float) -> list[Change]:
+def create_missing_keys(snapshot: Snapshot, now: float) -> list[Change]:
     """Creates the internal CA and the ACME account's key, unless they exist."""
     cluster = require_cluster(snapshot)
     if cluster.site_keys.ca_pem:

@@ -19,7 +19,7 @@ from swarm.v1.acme_pb2 import AcmeJob, AcmeResult, AcmeResults
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteProblem
 
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.features.https import internal_ca, orders
 from orchestrator.features.https.issuers import directory_of
@@ -73,14 +73,14 @@ class CertificateKeeper:
         with self.store.changes(kinds.CLUSTER, kinds.SERVICE, kinds.SECRET, kinds.SITE_CERTIFICATE) as watch:
             async with asyncio.TaskGroup() as group:
                 while True:
-                    await self._stored(self._keep_up)
+                    await self._retry_write(self._store_upkeep)
                     ordering = {domain: task for domain, task in ordering.items() if not task.done()}
-                    due = orders.due(self.store.snapshot(), checked, ordering, self.clock.wall())
+                    due = orders.due_domains(self.store.snapshot(), checked, ordering, self.clock.wall())
                     if due.checks and (checking is None or checking.done()):
                         checking = group.create_task(self._check(due.checks[:MAX_CHECKS], checked))
                     for domain in due.orders:
                         if len(ordering) < MAX_ORDERS and (
-                            job := await self._stored(partial(self._begin_order, domain))
+                            job := await self._retry_write(partial(self._begin_order, domain))
                         ):
                             ordering[domain] = group.create_task(self._order(job))
                     is_busy = bool(ordering or due.checks) or self._has_failed_checks()
@@ -96,7 +96,7 @@ class CertificateKeeper:
         return directory_of(acme_spec(snapshot), in_lab=self.in_lab)
 
     @staticmethod
-    async def _stored[T](write: Callable[[], Awaitable[T]]) -> T:
+    async def _retry_write[T](write: Callable[[], Awaitable[T]]) -> T:
         """Repeats `write` until it succeeds. An error would restart all the leader's work, and could lose a certificate."""
         while True:
             try:
@@ -108,13 +108,13 @@ class CertificateKeeper:
                 log.warning("certificates were not stored: %s", error)
                 await asyncio.sleep(WRITE_DELAY)
 
-    async def _keep_up(self) -> None:
+    async def _store_upkeep(self) -> None:
         """Creates the internal CA if it is missing, and stores the certificate changes that need no ACME authority.
 
         A swarm that never had a route gets no keys."""
         snapshot = self.store.snapshot()
-        if all_routed(snapshot) or snapshot.table(kinds.SITE_CERTIFICATE):
-            await self.transactions.update(lambda newest: internal_ca.missing_keys(newest, self.clock.wall()))
+        if services_with_routes(snapshot) or snapshot.table(kinds.SITE_CERTIFICATE):
+            await self.transactions.update(lambda newest: internal_ca.create_missing_keys(newest, self.clock.wall()))
             await self.transactions.commit_in_parts(await asyncio.to_thread(self._upkeep, self.store.snapshot()))
 
     def _upkeep(self, snapshot: Snapshot) -> list[Change]:
@@ -137,7 +137,7 @@ class CertificateKeeper:
 
     async def _check(self, domains: list[str], checked: dict[str, float]) -> None:
         began, job = self.clock.wall(), self._job(domains, order=False)
-        await self._record(job, orders.after_check)
+        await self._run_and_record(job, orders.record_check_result)
         checked.update(dict.fromkeys(job.chains, began))
 
     async def _begin_order(self, domain: str) -> AcmeJob | None:
@@ -150,13 +150,13 @@ class CertificateKeeper:
         return job if is_allowed else None
 
     async def _order(self, job: AcmeJob) -> None:
-        for domain, result in (await self._record(job, orders.after_order)).items():
+        for domain, result in (await self._run_and_record(job, orders.record_order_result)).items():
             if result.HasField("issued"):
                 log.info("got a certificate for %s", domain)
             else:
                 log.warning("the order of a certificate for %s failed: %s", domain, result.problem.problem)
 
-    async def _record(
+    async def _run_and_record(
         self, job: AcmeJob, apply: Callable[[SiteCertificate, AcmeResult, float], None]
     ) -> Mapping[str, AcmeResult]:
         """Runs the job, and stores its results unless the authority has changed meanwhile."""
@@ -176,5 +176,5 @@ class CertificateKeeper:
                     changes += [Update(changed)] if changed != stored else []
             return changes
 
-        await self._stored(partial(self.transactions.update, decide))
+        await self._retry_write(partial(self.transactions.update, decide))
         return results

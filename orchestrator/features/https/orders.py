@@ -71,7 +71,7 @@ class Due:
     orders: list[str]
 
 
-def due(snapshot: Snapshot, checked: Mapping[str, float], busy: Collection[str], now: float) -> Due:
+def due_domains(snapshot: Snapshot, checked: Mapping[str, float], busy: Collection[str], now: float) -> Due:
     """The domains that are due for a check or an order.
 
     `checked` says when this leader last began to check each domain. `busy` are the domains with a running order."""
@@ -82,7 +82,7 @@ def due(snapshot: Snapshot, checked: Mapping[str, float], busy: Collection[str],
         domain = certificate.spec.name
         if not certificate.in_use or certificate.wanted_issuer == INTERNAL or domain in busy:
             continue
-        last, order_at = checked.get(domain, -math.inf), _order_at(certificate)
+        last, order_at = checked.get(domain, -math.inf), _next_order_time(certificate)
         if certificate.HasField("check"):
             period = min(MINUTE, max(1.0, (last - seconds_of(certificate.check.since)) / 4))
         elif certificate.HasField("failure") and certificate.unchecked_address:
@@ -104,7 +104,7 @@ def _overrules_check(certificate: SiteCertificate, now: float) -> bool:
     return must_renew or certificate.check.kind == DEAD_ADDRESS
 
 
-def _order_at(certificate: SiteCertificate) -> float:
+def _next_order_time(certificate: SiteCertificate) -> float:
     renew_at = seconds_of(certificate.renew_at) if _is_renewal(certificate) else 0.0
     return max(renew_at, seconds_of(certificate.retry_at))
 
@@ -113,7 +113,7 @@ def _is_renewal(certificate: SiteCertificate) -> bool:
     return certificate.issuer == certificate.wanted_issuer
 
 
-def after_check(certificate: SiteCertificate, result: AcmeResult, now: float) -> None:
+def record_check_result(certificate: SiteCertificate, result: AcmeResult, now: float) -> None:
     certificate.registered_domain = result.registered_domain or certificate.registered_domain
     if result.HasField("problem"):
         _set_problem(certificate.check, result.problem, now)
@@ -130,7 +130,7 @@ def after_check(certificate: SiteCertificate, result: AcmeResult, now: float) ->
 def begin_order(snapshot: Snapshot, certificate: SiteCertificate, now: float) -> bool:
     """Records an order. Returns False, and records the delay instead, if the order would exceed a limit."""
     order = SiteOrder(at=timestamp(now), renewal=_is_renewal(certificate))
-    until, limit = _held_until(snapshot, certificate, order)
+    until, limit = _rate_limited_until(snapshot, certificate, order)
     if until > now:
         problem = f"Let's Encrypt allows only {limit}"
         _fail(certificate, SiteProblem(kind=RATE_LIMIT, problem=problem), until, now)
@@ -142,7 +142,7 @@ def begin_order(snapshot: Snapshot, certificate: SiteCertificate, now: float) ->
     return True
 
 
-def _held_until(snapshot: Snapshot, certificate: SiteCertificate, order: SiteOrder) -> tuple[float, str]:
+def _rate_limited_until(snapshot: Snapshot, certificate: SiteCertificate, order: SiteOrder) -> tuple[float, str]:
     held = [(0.0, "")]
     if certificate.wanted_issuer != LETS_ENCRYPT:
         return held[0]
@@ -163,7 +163,7 @@ def _held_until(snapshot: Snapshot, certificate: SiteCertificate, order: SiteOrd
     return max(held)
 
 
-def after_order(certificate: SiteCertificate, result: AcmeResult, now: float) -> None:
+def record_order_result(certificate: SiteCertificate, result: AcmeResult, now: float) -> None:
     """Writes the result of an order into the certificate. A failure keeps the current chain."""
     if result.HasField("issued"):
         install(certificate, result.issued, certificate.wanted_issuer, now)
@@ -195,7 +195,7 @@ def _set_problem(stored: SiteProblem, found: SiteProblem, now: float) -> None:
         stored.since.CopyFrom(timestamp(now))
 
 
-def serving(snapshot: Snapshot, domain: str) -> SiteCertificate | None:
+def certificate_in_use(snapshot: Snapshot, domain: str) -> SiteCertificate | None:
     """Returns the certificate that the swarm has issued for the domain or its wildcard, or None.
 
     Proxies present that certificate, unless the domain's routes name a secret."""
@@ -209,7 +209,7 @@ def renew_now(snapshot: Snapshot, domain: str, now: float) -> list[Change]:
     Raises FailedPrecondition, NotFound, and ResourceExhausted while a rate limit applies."""
     if is_on_standby(snapshot.cluster):
         raise FailedPrecondition(f"{domain} cannot be renewed: {ON_STANDBY}")
-    stored = serving(snapshot, domain)
+    stored = certificate_in_use(snapshot, domain)
     if stored is None:
         raise NotFound(
             f"the swarm issues no certificate for {domain!r}; `swarmctl route ls` shows the issuers, "

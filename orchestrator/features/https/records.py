@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 
 INTERVAL = 5.0  # seconds between two rounds of checks
 TIMEOUT = 3.0  # seconds for a check
-AGREEING = 3  # equal results in a row that decide
+RESULTS_TO_DECIDE = 3  # equal results in a row that decide
 REFRESH_PERIOD, RETRY_PERIOD = 600.0, 60.0  # seconds between two updates with the same addresses
 
 type Results = Mapping[str, Sequence[bool]]  # of the last checks, by address
@@ -43,13 +43,13 @@ def dns_names(snapshot: Snapshot) -> Sequence[str]:
     return () if cluster is None or is_on_standby(cluster) else cluster.spec.proxy.dns_names
 
 
-def records_of(names: Sequence[str], results: Results, known: Collection[str]) -> ProxyRecords:
+def desired_records(names: Sequence[str], results: Results, known: Collection[str]) -> ProxyRecords:
     """Decides which addresses the DNS records should have, and which they should lose.
 
     `results` has the last health checks of each proxy, and `known` has all addresses of nodes. If the checks of a proxy
     are too few or disagree, its record stays as it is."""
-    healthy = [address for address, last in results.items() if last.count(True) >= AGREEING]
-    failed = [address for address, last in results.items() if last.count(False) >= AGREEING]
+    healthy = [address for address, last in results.items() if last.count(True) >= RESULTS_TO_DECIDE]
+    failed = [address for address, last in results.items() if last.count(False) >= RESULTS_TO_DECIDE]
     others = [address for address in known if address not in results]
     return ProxyRecords(names=names, healthy=sorted(healthy), unwanted=sorted([*failed, *others]))
 
@@ -87,13 +87,13 @@ class RecordKeeper:
         rounds = Rounds(self.store, [kinds.CLUSTER], lambda cluster: cluster.spec.proxy.dns_names, INTERVAL, self.pause)
         while True:
             await rounds.wait()
-            results = await self._checked(results)
+            results = await self._check_proxies(results)
             if not (names := dns_names(self.store.snapshot())):
                 continue
             snapshot = self.store.snapshot()
             current = {address for node in snapshot.nodes for address in public_addresses(node)}
             known |= current
-            job = _job(snapshot, records_of(names, results, known))
+            job = _job(snapshot, desired_records(names, results, known))
             if not job.records.healthy or (_adds_nothing(job, sent) and self.clock.monotonic() < due_at):
                 continue
             await self._update(job)
@@ -103,7 +103,7 @@ class RecordKeeper:
                 families = {ip_address(address).version for address in job.records.healthy}
                 known = current | {address for address in known if ip_address(address).version not in families}
 
-    async def _checked(self, before: Results) -> Results:
+    async def _check_proxies(self, before: Results) -> Results:
         snapshot = self.store.snapshot()
         if not dns_names(snapshot):
             return {}
@@ -112,7 +112,9 @@ class RecordKeeper:
             {each for node in snapshot.nodes if is_proxy_node(cluster, node) for each in public_addresses(node)}
         )
         found = await asyncio.gather(*map(self.check, addresses))
-        return {each: (*before.get(each, ()), now)[-AGREEING:] for each, now in zip(addresses, found, strict=True)}
+        return {
+            each: (*before.get(each, ()), now)[-RESULTS_TO_DECIDE:] for each, now in zip(addresses, found, strict=True)
+        }
 
     async def _update(self, job: AcmeJob) -> None:
         try:

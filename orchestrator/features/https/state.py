@@ -13,8 +13,8 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate
 from orchestrator.core.identity.authority import DAY
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.features.https.issuers import INTERNAL, host_of
-from orchestrator.features.https.orders import DEAD_ADDRESS, DNS_RECORD, ORDER_FAILED, serving
-from orchestrator.features.https.upkeep import RATE_LIMIT, deciding_routes
+from orchestrator.features.https.orders import DEAD_ADDRESS, DNS_RECORD, ORDER_FAILED, certificate_in_use
+from orchestrator.features.https.upkeep import RATE_LIMIT, certificate_routes
 
 VALID, PENDING, FAILING, EXPIRING, EXPIRED = "valid", "pending", "failing", "expiring", "expired"
 EXPIRES_SOON = 14 * DAY
@@ -35,19 +35,19 @@ class CertificateState:
 def certificate_state(snapshot: Snapshot, route: Route, now: float) -> CertificateState:
     """The state of a domain's certificate. `route` is the one that chooses the certificate of its domain."""
     if route.certificate.name:
-        return _of_secret(snapshot, route.domain, route.certificate, now)
-    certificate = serving(snapshot, route.domain)
-    return _of_issued(certificate, now) if certificate else CertificateState("", PENDING, route.domain)
+        return _state_from_secret(snapshot, route.domain, route.certificate, now)
+    certificate = certificate_in_use(snapshot, route.domain)
+    return _state_of_issued(certificate, now) if certificate else CertificateState("", PENDING, route.domain)
 
 
 def certificate_states(snapshot: Snapshot, now: float) -> list[CertificateState]:
     """One for each certificate that routes use, sorted by name."""
-    routes = deciding_routes(snapshot)
+    routes = certificate_routes(snapshot)
     states = {state.name: state for state in (certificate_state(snapshot, route, now) for route in routes.values())}
     return [states[name] for name in sorted(states)]
 
 
-def _of_secret(snapshot: Snapshot, domain: str, reference: RouteSecret, now: float) -> CertificateState:
+def _state_from_secret(snapshot: Snapshot, domain: str, reference: RouteSecret, now: float) -> CertificateState:
     issuer, secret = f"secret {reference.name}", snapshot.table(kinds.SECRET).get(reference.id)
     try:
         expires_at = expiry(pem_of(secret.spec.data if secret else b""))
@@ -56,12 +56,12 @@ def _of_secret(snapshot: Snapshot, domain: str, reference: RouteSecret, now: flo
     if expires_at - now > EXPIRES_SOON:
         return CertificateState(issuer, VALID, domain, expires_at)
     state = EXPIRING if expires_at > now else EXPIRED
-    problem = f"from the secret {reference.name} {_expires(expires_at - now)}"
+    problem = f"from the secret {reference.name} {_expiry_text(expires_at - now)}"
     advice = swarmctl("secret update {} FILE", reference.name)
     return CertificateState(issuer, state, domain, expires_at, "site-expiring", problem, advice)
 
 
-def _of_issued(certificate: SiteCertificate, now: float) -> CertificateState:
+def _state_of_issued(certificate: SiteCertificate, now: float) -> CertificateState:
     name, expires_at = certificate.spec.name, seconds_of(certificate.expires_at)
     is_issued, left = certificate.issuer == certificate.wanted_issuer, expires_at - now
     found = CertificateState(
@@ -73,11 +73,13 @@ def _of_issued(certificate: SiteCertificate, now: float) -> CertificateState:
     problem = certificate.check if blames_check else certificate.failure
     is_late = left < min(EXPIRES_SOON, (expires_at - seconds_of(certificate.renew_at)) / 2)
     if certificate.issuer != INTERNAL and (is_late or left <= 0):
-        found = replace(found, state=EXPIRING if left > 0 else EXPIRED, kind="site-expiring", problem=_expires(left))
+        found = replace(
+            found, state=EXPIRING if left > 0 else EXPIRED, kind="site-expiring", problem=_expiry_text(left)
+        )
     if not problem.kind:
         return replace(found, advice=swarmctl("route renew {}", name)) if found.kind else found
     verb = "cannot" if certificate.HasField("failure") else "may not"
-    lead = "cannot be ordered" if certificate.issuer == INTERNAL else f"{_expires(left)} and {verb} be renewed"
+    lead = "cannot be ordered" if certificate.issuer == INTERNAL else f"{_expiry_text(left)} and {verb} be renewed"
     advice = problem.advice
     if not blames_check:
         if certificate.unchecked_address and problem.kind == ORDER_FAILED:
@@ -95,5 +97,5 @@ def _of_issued(certificate: SiteCertificate, now: float) -> CertificateState:
     )
 
 
-def _expires(left: float) -> str:
+def _expiry_text(left: float) -> str:
     return f"expires in {left / DAY:.0f} days" if left > 0 else "has expired"

@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import Secret
 
 from orchestrator.core.identity.authority import DAY
 from orchestrator.core.identity.membership import require_cluster
-from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.features.https.internal_ca import VALIDITY
 from orchestrator.features.https.issuers import INTERNAL, issuer_of, wildcard_of
@@ -67,7 +67,7 @@ def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, 
     rate limits."""
     routed = {
         domain: INTERNAL if route.issuer == ROUTE_ISSUER_INTERNAL else issuer_of(domain, directory)
-        for domain, route in deciding_routes(snapshot).items()
+        for domain, route in certificate_routes(snapshot).items()
         if not route.certificate.name
     }
     if dns_secret(snapshot) is None:
@@ -89,11 +89,11 @@ def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, 
     return wanted
 
 
-def deciding_routes(snapshot: Snapshot) -> dict[str, Route]:
+def certificate_routes(snapshot: Snapshot) -> dict[str, Route]:
     """Maps each domain to the route that chooses its certificate.
 
     A route that names a certificate or an issuer wins over the others."""
-    routes = (route for service in all_routed(snapshot) for route in service.spec.routes)
+    routes = (route for service in services_with_routes(snapshot) for route in service.spec.routes)
     return {
         route.domain: route for route in sorted(routes, key=lambda route: bool(route.certificate.name or route.issuer))
     }

@@ -21,18 +21,18 @@ _GOOGLE_CHAT = "chat.googleapis.com"
 _DISCORD_LENGTH, _GOOGLE_CHAT_LENGTH = 2000, 4096  # of a message
 
 
-def about(swarm: str, changes: SettledChanges) -> bytes:
+def changes_message(swarm: str, changes: SettledChanges) -> bytes:
     """Returns the JSON message that reports which problems appeared and which are resolved."""
     lines = [f"{'🔴' if each.severity == 'critical' else '🟠'} {_sentence(each)}" for each in changes.appeared]
     lines += [f"🟢 over: {_sentence(each).partition(': ')[0]}" for each in changes.over]
     if len(lines) > MAX_LINES:
         lines[MAX_LINES:] = [f"… and {len(lines) - MAX_LINES} more: swarmctl status"]
-    return plain(
+    return text_message(
         swarm, lines, appeared=[_fields(each) for each in changes.appeared], cleared=list(map(_fields, changes.over))
     )
 
 
-def plain(swarm: str, lines: Sequence[str], **more: Any) -> bytes:
+def text_message(swarm: str, lines: Sequence[str], **more: Any) -> bytes:
     """Returns a JSON message with the swarm's name and these lines as its text. `more` adds fields."""
     text = f"Swarm {swarm}: {lines[0]}" if len(lines) == 1 else "\n".join([f"Swarm {swarm}:", *lines])
     return json.dumps({"text": text, "swarm": swarm, **more}, ensure_ascii=False).encode()

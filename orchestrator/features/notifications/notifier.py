@@ -28,12 +28,12 @@ from orchestrator.core.queries.lookup import find
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Kind, Snapshot, Store, Transactions, Update, copy_of, kinds
 from orchestrator.core.store.rounds import Rounds
-from orchestrator.core.store.threads import in_thread
+from orchestrator.core.store.threads import run_scan
 from orchestrator.features.findings.finding import Key, key_of
 from orchestrator.features.findings.observer import Observer
-from orchestrator.features.findings.teams import member_of, seen_findings
+from orchestrator.features.findings.teams import member_of, visible_findings
 from orchestrator.features.notifications import messages, webhook
-from orchestrator.features.notifications.settling import Debouncer, SettledChanges, notable
+from orchestrator.features.notifications.settling import Debouncer, SettledChanges, problems_to_report
 
 log = logging.getLogger(__name__)
 
@@ -99,16 +99,18 @@ class Notifier:
             f"this is a test. Problems{f' of team {team}' if team else ''} are reported here, and when they are over."
         )
         try:
-            await self._send(chosen, messages.plain(cluster.spec.name, [text]))
+            await self._send(chosen, messages.text_message(cluster.spec.name, [text]))
         except Unavailable as error:  # the manager itself is available, so clients need not ask another one
             raise FailedPrecondition(str(error)) from error
         if url:
-            await self.transactions.update(lambda state: _set(_owner(state, team), types.Notifications(url=url)))
+            await self.transactions.update(
+                lambda state: _set_notifications(_owner(state, team), types.Notifications(url=url))
+            )
         return webhook.receiver(chosen)
 
     async def stop(self, team: str = "") -> None:
         """Sends no notifications from now on. Raises NotFound."""
-        await self.transactions.update(lambda snapshot: _set(_owner(snapshot, team), None))
+        await self.transactions.update(lambda snapshot: _set_notifications(_owner(snapshot, team), None))
 
     # ---------------------------------------------------------------------------------------------- on the leader
 
@@ -119,7 +121,7 @@ class Notifier:
         while True:
             self.observer.undelivered = {each.team: each.failure for each in receivers.values() if each.failure}
             await rounds.wait()
-            owners = _with_webhooks(self.store.snapshot())
+            owners = _owners_with_webhooks(self.store.snapshot())
             receivers = {team: self._receiver(team, owner, receivers.get(team)) for team, owner in owners.items()}
             if due := [each for each in receivers.values() if each.due_at <= self.clock.monotonic()]:
                 findings = await self.observer.findings()
@@ -142,23 +144,23 @@ class Notifier:
     async def _notify(self, receiver: _Receiver, findings: Sequence[Finding]) -> None:
         snapshot = self.store.snapshot()
         if receiver.team:
-            seen = partial(seen_findings, findings=findings, caller=member_of(receiver.team), now=self.clock.wall())
-            findings = await in_thread(snapshot, seen)
-        changes = receiver.settling.changes(notable(findings), receiver.known, self.clock.monotonic())
+            seen = partial(visible_findings, findings=findings, caller=member_of(receiver.team), now=self.clock.wall())
+            findings = await run_scan(snapshot, seen)
+        changes = receiver.settling.changes(problems_to_report(findings), receiver.known, self.clock.monotonic())
         if changes.appeared or changes.over:
             try:
-                await self._send(receiver.url, messages.about(require_cluster(snapshot).spec.name, changes))
+                await self._send(receiver.url, messages.changes_message(require_cluster(snapshot).spec.name, changes))
             except SwarmError as error:
                 raise_if_cancelled()
                 log.warning("a notification failed and will be retried: %s", error)
                 receiver.failure, receiver.due_at = str(error), self.clock.monotonic() + next(receiver.delays)
                 return
             receiver.delays, receiver.due_at = _BACKOFF.delays(self.rng), self.clock.monotonic() + MIN_INTERVAL
-            receiver.known = self._after(receiver.known, changes)
+            receiver.known = self._updated_notices(receiver.known, changes)
         receiver.failure = ""
         await self._record(receiver)
 
-    def _after(self, known: dict[Key, types.Notice], changes: SettledChanges) -> dict[Key, types.Notice]:
+    def _updated_notices(self, known: dict[Key, types.Notice], changes: SettledChanges) -> dict[Key, types.Notice]:
         over = set(map(key_of, changes.over))
         left = {key: notice for key, notice in known.items() if key not in over}
         for found in changes.appeared:
@@ -178,8 +180,10 @@ class Notifier:
         wanted = types.Notifications(url=receiver.url, notices=receiver.known.values())
 
         def decide(snapshot: Snapshot) -> list[Update]:
-            owner = _with_webhooks(snapshot).get(receiver.team)
-            return _set(owner, wanted) if owner is not None and owner.notifications.url == wanted.url else []
+            owner = _owners_with_webhooks(snapshot).get(receiver.team)
+            return (
+                _set_notifications(owner, wanted) if owner is not None and owner.notifications.url == wanted.url else []
+            )
 
         try:
             await self.transactions.update(decide)
@@ -200,13 +204,13 @@ class Notifier:
             cluster, status, now = self.store.snapshot().cluster, self.consensus.status(), self.clock.monotonic()
             if status.leader_id:
                 since = now
-            if cluster is None or not _notifies(cluster) or bool(status.leader_id) != reported:
+            if cluster is None or not _can_notify(cluster) or bool(status.leader_id) != reported:
                 continue
             if not reported and (now - since < LEADERLESS_DELAY or not _is_reporter(status, node_id)):
                 continue
-            text = "🟢 over: the managers have a leader again" if reported else _leaderless(status)
+            text = "🟢 over: the managers have a leader again" if reported else _no_leader_text(status)
             try:
-                await self._send(cluster.notifications.url, messages.plain(cluster.spec.name, [text]))
+                await self._send(cluster.notifications.url, messages.text_message(cluster.spec.name, [text]))
                 reported = not reported
             except SwarmError as error:
                 raise_if_cancelled()
@@ -219,7 +223,7 @@ def _owner(snapshot: Snapshot, team: str) -> Owner:
     return find(snapshot, kinds.TEAM, team) if team else require_cluster(snapshot)
 
 
-def _with_webhooks(snapshot: Snapshot) -> dict[str, Owner]:
+def _owners_with_webhooks(snapshot: Snapshot) -> dict[str, Owner]:
     """The teams that have a webhook, by name. The swarm has the empty name."""
     if snapshot.cluster is None or is_on_standby(snapshot.cluster):
         return {}
@@ -227,7 +231,7 @@ def _with_webhooks(snapshot: Snapshot) -> dict[str, Owner]:
     return {name: owner for name, owner in owners.items() if owner.notifications.url}
 
 
-def _set(owner: Owner, notifications: types.Notifications | None) -> list[Update]:
+def _set_notifications(owner: Owner, notifications: types.Notifications | None) -> list[Update]:
     changed = copy_of(owner)
     changed.ClearField("notifications")
     if notifications is not None:
@@ -235,7 +239,7 @@ def _set(owner: Owner, notifications: types.Notifications | None) -> list[Update
     return [] if changed == owner else [Update(changed)]
 
 
-def _notifies(cluster: types.Cluster) -> bool:
+def _can_notify(cluster: types.Cluster) -> bool:
     return bool(cluster.notifications.url) and not is_on_standby(cluster)
 
 
@@ -244,7 +248,7 @@ def _is_reporter(status: ConsensusStatus, node_id: str) -> bool:
     return node_id == min(reached, default="")
 
 
-def _leaderless(status: ConsensusStatus) -> str:
+def _no_leader_text(status: ConsensusStatus) -> str:
     voters = [member for member in status.members if not member.learner]
     left = sum(member.reachable for member in voters)
     return (

@@ -13,7 +13,7 @@ DEBOUNCE_DELAY = 30.0  # seconds that a problem must last, or be resolved, befor
 MAX_NOTICES = 200
 
 
-def notable(findings: Iterable[Finding]) -> dict[Key, Finding]:
+def problems_to_report(findings: Iterable[Finding]) -> dict[Key, Finding]:
     """Returns the findings to notify of, by key: the first `MAX_NOTICES` problems, which are the most urgent.
 
     Notes, and findings about the notifications themselves, are left out."""

@@ -15,11 +15,11 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.requests import open_rehearsals
 from orchestrator.core.store import Change, Snapshot, copy_of, kinds, merge_changes
 from orchestrator.core.teams.sources import user_of
-from orchestrator.features.delivery.releases.history import ReleaseHistory, saved, stack_changes
-from orchestrator.features.delivery.requests.bases import rebase
+from orchestrator.features.delivery.releases.history import ReleaseHistory, changes_to_save, stack_changes
+from orchestrator.features.delivery.requests.bases import record_base
 from orchestrator.features.delivery.requests.ledger import Ledger
 from orchestrator.features.delivery.requests.pushes import STATES, is_open
-from orchestrator.features.delivery.requests.states import record_of
+from orchestrator.features.delivery.requests.states import release_or_rehearsal_of
 
 _STAGES = {state: stage for stage, state in STATES.items()} | {Deployment.INTERRUPTED: Request.STAGE_QUEUED}
 
@@ -41,7 +41,10 @@ def migrate_requests(snapshot: Snapshot, name: str, now: float, ids: IdSource) -
             _add_base(snapshot, name, request, now, ids)
     del stack.requests[:]
     stack.requests.extend(requests)
-    changes = [*stack_changes(snapshot, name, stack, ids), *(saved(stored_source, source) if stored_source else ())]
+    changes = [
+        *stack_changes(snapshot, name, stack, ids),
+        *(changes_to_save(stored_source, source) if stored_source else ()),
+    ]
     if not changes:
         return []
     return merge_changes([*changes, *chain(*Ledger(snapshot.with_changes(changes), name).commits(ids))])
@@ -92,7 +95,7 @@ def _take_over(snapshot: Snapshot, source: Source, index: int, request: Request,
     request.release, request.rehearsal_id = deployment.release, deployment.rehearsal_id
     if deployment.HasField("retry_at") or deployment.state == Deployment.INTERRUPTED:
         request.retry_at.CopyFrom(deployment.retry_at)
-    if deployment.waiting_request or (request.release and record_of(snapshot, source.spec.name, request)):
+    if deployment.waiting_request or (request.release and release_or_rehearsal_of(snapshot, source.spec.name, request)):
         request.stage = Request.STAGE_RELEASING
     elif not (request.release or request.rehearsal_id):  # its process may have submitted one
         for each in records:
@@ -108,7 +111,7 @@ def _add_base(snapshot: Snapshot, name: str, request: Request, now: float, ids: 
     rehearsal = next((each for each in open_rehearsals(snapshot, name) if each.id == request.rehearsal_id), None)
     if rehearsal is None:
         return
-    rebase(snapshot, name, request)
+    record_base(snapshot, name, request)
     (history := ReleaseHistory(snapshot, name, ids)).adopt(now)
     if any(each.number > rehearsal.rehearsal.previous for each in history.served):
         request.base.update(dict.fromkeys(request.base, 0))

@@ -174,7 +174,7 @@ class Swarm:
             hosts.append((node.id, tls, node.description.SerializeToString()))
         write_bootstrap(path, changes)
         nodes = [change.object for change in changes if isinstance(change.object, types.Node)]
-        peers = {node.id: wire.changed(AssignedObject(peer=peer)) for node in nodes if (peer := peer_of(node))}
+        peers = {node.id: wire.change_fragment(AssignedObject(peer=peer)) for node in nodes if (peer := peer_of(node))}
         return cluster.id, hosts, peers
 
     def close(self):

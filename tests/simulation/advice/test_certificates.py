@@ -14,12 +14,12 @@ from swarm.specs.https.proxies import ADDRESS_LABEL
 from swarm.v1.acme_pb2 import AcmeJob, AcmeResult, Issued
 
 from orchestrator.core.identity.authority import CA_VALIDITY, DAY, RootAuthority
-from orchestrator.core.identity.rotation import RotationKeeper, rotating
+from orchestrator.core.identity.rotation import RotationKeeper, is_rotating
 from orchestrator.features.https import internal_ca
 from orchestrator.features.https.client import authority, checks, dns_provider, jobs, lookups
 from orchestrator.features.https.client.problems import Problem
 from orchestrator.features.https.keeper import CertificateKeeper
-from orchestrator.features.https.orders import ORDER_FAILED, serving
+from orchestrator.features.https.orders import ORDER_FAILED, certificate_in_use
 from orchestrator.features.https.records import RecordKeeper
 from tests.simulation.advice.cases import advised, change, follows, opened, start
 from tests.simulation.advice.command_line import CommandLine
@@ -39,15 +39,15 @@ class Internet:
         self.addresses = [PROXY]
         self.has_resolver = self.is_open = self.issues = True
         self.provided: list[str] = []  # the addresses at the provider
-        monkeypatch.setattr(lookups, "cached", self._look_up)
-        monkeypatch.setattr(lookups, "fresh", self._look_up)
+        monkeypatch.setattr(lookups, "ask_resolver", self._look_up)
+        monkeypatch.setattr(lookups, "ask_name_servers", self._look_up)
         monkeypatch.setattr(checks, "_get", self._get)
         monkeypatch.setattr(authority, "order", self._order)
         monkeypatch.setattr(authority, "suggested_renewals", lambda *_: {})
-        monkeypatch.setattr(dns_provider, "_addresses_of", self._log_in)
+        monkeypatch.setattr(dns_provider, "_provider_session", self._log_in)
 
     async def client(self, job: AcmeJob) -> dict[str, AcmeResult]:
-        return jobs.results_of(job)
+        return jobs.run_acme_job(job)
 
     def route(self, domain: str = SHOP) -> None:
         api, world = self.terminal.leader, self.world
@@ -58,7 +58,7 @@ class Internet:
         start(world, routed_spec(1, domain))
 
     def has_issued(self, domain: str = SHOP) -> bool:
-        certificate = serving(self.world.snapshot, domain)
+        certificate = certificate_in_use(self.world.snapshot, domain)
         return certificate.issuer == certificate.wanted_issuer != "internal"
 
     def _look_up(self, job: AcmeJob, name: str, type_: str) -> list[str]:
@@ -83,7 +83,7 @@ class Internet:
             list_records=lambda type_, _: [{"type": type_, "content": each} for each in self.provided],
             create_record=lambda _type, _name, address: self.provided.append(address),
         )
-        with dns_provider._calling(job, "did not update them"):
+        with dns_provider._provider_errors_as_problems(job, "did not update them"):
             if job.dns_settings != RIGHT_TOKEN.encode():
                 raise PermissionError("403")
             yield provider, name
@@ -209,4 +209,4 @@ def test_the_ca_is_rotated(terminal: CommandLine, finding: str) -> None:
     terminal.lead(keeper.run())
     with advised(terminal, finding) as advice:
         advice.enter("--rotate")
-    assert not rotating(world.snapshot.cluster)
+    assert not is_rotating(world.snapshot.cluster)

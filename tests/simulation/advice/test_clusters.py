@@ -12,7 +12,7 @@ from swarm.v1.control_pb2 import RestoreStackRequest
 from orchestrator.api.restores.plan import plan_restore
 from orchestrator.cli import main as program
 from orchestrator.core.store import kinds
-from orchestrator.core.volumes.backups.sets import groups
+from orchestrator.core.volumes.backups.sets import backup_groups
 from orchestrator.features.findings.storage.waits import explain_wait
 from orchestrator.features.forecast.maintenance import maintenance_of
 from tests.simulation.advice.cases import Advice, advised, change, follows, found, lose, opened
@@ -270,7 +270,7 @@ def test_the_volume_of_each_slot_gets_the_backups_of_the_files(user: User) -> No
     user.says("volume update --backup-schedule @hourly shop_data-2")
     for volume in user.volumes().values():
         change(user.world, volume, backup={"contents_at": timestamp(user.world.now)})
-    assert [len(volumes) for _, volumes in groups(user.world.snapshot)] == [4]
+    assert [len(volumes) for _, volumes in backup_groups(user.world.snapshot)] == [4]
 
     user.deploy(with_slots(**{"x-backups": {"to": "/other", "secret": "vault"}}))
     assert {each.spec.backups.target for each in user.volumes().values()} == {"/other"}

@@ -96,7 +96,8 @@ def test_a_node_gets_fewer_volumes(finding: str) -> None:
     world = Volumes(1, nodes=2)
     with opened(world) as terminal:
         room = (
-            int(limits.NEAR * limits.reports.MAX_DESCRIPTION_BYTES) - world.snapshot.nodes["n2"].description.ByteSize()
+            int(limits.NEAR_LIMIT_SHARE * limits.reports.MAX_DESCRIPTION_BYTES)
+            - world.snapshot.nodes["n2"].description.ByteSize()
         )
         reported = {"engine_labels": {"large": "x" * (room - 40)}, "used_volumes": [{"name": "v" * 60}]}
         change(world, world.snapshot.nodes["n2"], description=reported)

@@ -61,7 +61,9 @@ def test_a_problem_from_before_the_release_is_not_blamed_on_it() -> None:
 def test_the_webhook_gets_the_command_despite_a_long_problem() -> None:
     found = errors(released())
     found.problem += "x" * 1000
-    assert json.loads(messages.about("default", SettledChanges([found], [])))["text"].endswith(f"x… → {UNDONE}")
+    assert json.loads(messages.changes_message("default", SettledChanges([found], [])))["text"].endswith(
+        f"x… → {UNDONE}"
+    )
 
 
 @pytest.mark.slow

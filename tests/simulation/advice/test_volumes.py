@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import RemoveNodeVolumeRequest
 
 from orchestrator.core.store import Create, Update, copy_of
-from orchestrator.features.findings.storage.volumes import interval_warnings, other_contents
+from orchestrator.features.findings.storage.volumes import interval_warnings, other_contents_findings
 from tests.simulation.advice.cases import (
     HOSTILE,
     Case,
@@ -219,7 +219,7 @@ def test_older_contents_are_advised_for_removal_only_after_a_comparison(compared
     world = Disks(1, nodes=3)
     world.keep("n2", "data", position=2)
     world.keep("n3", "data", compared=compared)
-    (found,) = other_contents(world.snapshot, "data", "n2")
+    (found,) = other_contents_findings(world.snapshot, "data", "n2")
     assert advised in found.advice and found.advice.count("swarmctl") == 1
     assert ("not compared with the volume" in found.problem) != compared
 

@@ -8,7 +8,7 @@ from swarm.v1.types_pb2 import HostFault
 
 from agent.node.fitness.tunnels import TunnelProbe
 from orchestrator.core.dispatcher.leader.fitness import Fitness
-from orchestrator.core.dispatcher.leader.nodes import Judged, NodeIntents, Ready
+from orchestrator.core.dispatcher.leader.nodes import FitnessVerdict, NodeIntents, Ready
 from orchestrator.core.dispatcher.liveness import TICK
 from orchestrator.core.store import copy_of
 from tests.simulation.control_plane.world import World
@@ -70,7 +70,7 @@ class Hosts:
         world.after(TICK, self._tick)
         for node_id, unfit in self.fitness.step(world.snapshot, world.now, world.now).items():
             self.ever_unfit.add(node_id)
-            self._intents.put(node_id, Judged(unfit))
+            self._intents.put(node_id, FitnessVerdict(unfit))
         self._write()
 
     def _write(self) -> None:

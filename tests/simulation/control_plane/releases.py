@@ -10,7 +10,14 @@ from swarm.v1.control_pb2 import UpdateServiceRequest
 from swarm.v1.types_pb2 import Service, ServiceSpec, Task
 
 from orchestrator.api.services.requests import change_service
-from orchestrator.core.controllers.judging import INTERVAL, Windows, is_judged, neighbours, trial_of, verdicts
+from orchestrator.core.controllers.judging import (
+    INTERVAL,
+    Windows,
+    is_judged,
+    nodes_of_other_services,
+    trial_of,
+    verdict_changes,
+)
 from tests.simulation.control_plane.world import World, copy_of_spec, service_spec
 from tests.support.responses import Responses
 
@@ -56,11 +63,11 @@ class ReleaseWorld(World):
             trial = trial_of(self.snapshot, service, self.now) if self.has_judge and is_judged(service) else None
             if trial is not None and (trial.finished or self.now % INTERVAL < STEP):
                 traffic = Windows(*(responses.last(seconds, self.now) for seconds in astuple(trial.windows)))
-                asked = neighbours(self.snapshot, trial, self.now)
+                asked = nodes_of_other_services(self.snapshot, trial, self.now)
                 trial = replace(
                     trial, is_disturbed=trial.is_disturbed or not all(self.agents[node.id].reachable for node in asked)
                 )
-                if changes := verdicts(self.snapshot, trial, traffic):
+                if changes := verdict_changes(self.snapshot, trial, traffic):
                     assert not self.commit("judge", changes).error_kind
         self.after(STEP, self._step)
 

@@ -15,7 +15,7 @@ from swarm.v1.stacks_pb2 import ReleasePolicy, StackRequest
 
 from orchestrator.core.store import Create, kinds
 from orchestrator.core.teams.sources import admit_release, user_of
-from orchestrator.features.delivery.clones.settings import as_deployed
+from orchestrator.features.delivery.clones.settings import prepare_stack
 from orchestrator.features.delivery.releases.contents import service_named
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import deploying
@@ -78,7 +78,7 @@ class Repository:
         world, snapshot = self.world, self.world.snapshot
         request = DeployStackRequest(name=stack.name, policy=stack.policy or ReleasePolicy())
         admit_release(snapshot, Peer(user_of(source), Role.USER, "c", session=deployment_id), request)
-        stack, _ = as_deployed(snapshot, request, stack)
+        stack, _ = prepare_stack(snapshot, request, stack)
         for spec in stack.services:
             if stored := service_named(snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))

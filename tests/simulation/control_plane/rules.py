@@ -25,17 +25,22 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.dependencies import unmet_dependency
-from orchestrator.core.controllers.disruption import lasting_hold
+from orchestrator.core.controllers.disruption import find_lasting_block
 from orchestrator.core.controllers.overlaps import MAX_STOPPING
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.restarts import restart_at
 from orchestrator.core.scheduler.verdicts import verdicts
 from orchestrator.core.services.revisions import KEPT_REVISIONS
-from orchestrator.core.services.update_defaults import config_of, effective_update, monitor_period, parallelism
+from orchestrator.core.services.update_defaults import (
+    active_update_config,
+    effective_update,
+    monitor_period,
+    parallelism,
+)
 from orchestrator.core.store import Snapshot, StoreObject, kinds
 from orchestrator.core.store.states import (
-    holds_place,
+    holds_node_resources,
     is_ended,
     is_serving,
     is_unplaceable,
@@ -45,7 +50,7 @@ from orchestrator.core.store.states import (
 from orchestrator.core.store.tables import bare_address
 from orchestrator.core.store.task_table import SlotKey, slot_key
 from orchestrator.core.volumes.homes import volumes_with_primary
-from orchestrator.core.volumes.slots import primary_of
+from orchestrator.core.volumes.slots import find_slot_node
 from tests.simulation.control_plane.deliveries import objects_of_task, volumes_on
 
 if TYPE_CHECKING:
@@ -87,7 +92,7 @@ class Rules:
             if old is new:
                 continue
             self._remember(new)
-            if new is not None and holds_place(new) and not (old is not None and holds_place(old)):
+            if new is not None and holds_node_resources(new) and not (old is not None and holds_node_resources(old)):
                 self._respects_claims(after, new)
             if old is not None and new is not None:
                 self._task_moved(author, old, new)
@@ -146,7 +151,7 @@ class Rules:
         ports = {port_key(port) for each in exited for port in each.host_ports}
         assert ports.isdisjoint(map(port_key, placed.host_ports)), f"{placed.id} took the port of an exited task"
         if exited and placed in here and _memory_of(after, placed):
-            reserved = sum(_memory_of(after, each) for each in (*exited, *filter(holds_place, here)))
+            reserved = sum(_memory_of(after, each) for each in (*exited, *filter(holds_node_resources, here)))
             assert reserved <= node.description.resources.memory_bytes, f"{placed.id} took claimed memory"
 
     def _keeps_serving(self, world: World, service: Service, before: Snapshot, after: Snapshot) -> None:
@@ -168,7 +173,7 @@ class Rules:
         for old in stopped:
             self._was_replaced_in_order(world, service, old, slots[slot_key(old)][-1])
         served = any(is_serving(task) and _is_usable(after, task.node_id) for tasks in slots.values() for task in tasks)
-        if not stopped or served or parallelism(config_of(service), len(slots)) >= len(slots):
+        if not stopped or served or parallelism(active_update_config(service), len(slots)) >= len(slots):
             return
         for key, tasks in slots.items():
             crashes = [task for task in after.tasks.in_slot(service.id, key) if task.status.state == TASK_STATE_FAILED]
@@ -180,12 +185,15 @@ class Rules:
         """With the order start-first, an old task stops after the new one has outlived the monitor period."""
         if old.lease or new.lease or new.is_sole_writer or new.role == DATA_ROLE_DATABASE:
             return
-        if config_of(service).order != UPDATE_ORDER_START_FIRST or new.meta.created_index < old.meta.created_index:
+        if (
+            active_update_config(service).order != UPDATE_ORDER_START_FIRST
+            or new.meta.created_index < old.meta.created_index
+        ):
             return
         if not new.node_id and any(each.spec.task.placement.avoid for each in world.snapshot.services):
             return  # two updates may wait for each other's nodes
         ran = world.now - seconds_of(new.status.recorded_at)
-        outlived = is_serving(new) and ran >= monitor_period(config_of(service)) - 1e-3
+        outlived = is_serving(new) and ran >= monitor_period(active_update_config(service)) - 1e-3
         prepared = new.desired_state == TASK_STATE_READY and new.status.state >= TASK_STATE_READY
         assert outlived or (prepared and new.stop_first_reason) or needs_old_address(new), (
             f"{old.id} stopped too early for {new}"
@@ -282,7 +290,7 @@ class Rules:
             if service.waiting:
                 assert unmet_dependency(snapshot, service, world.now), f"{service.spec.name} waits for nothing"
                 continue
-            if lasting_hold(snapshot, service, world.now):
+            if find_lasting_block(snapshot, service, world.now):
                 assert any(is_unplaceable(tasks[0]) for tasks in current.values()), f"nothing holds {service.spec.name}"
                 continue
             if is_job(service.spec):
@@ -300,7 +308,7 @@ class Rules:
                     continue
                 if is_unplaceable(tasks[-1]):
                     found = verdicts(snapshot, service, snapshot.revisions[service.revision_id], world.now)
-                    primary = primary_of(snapshot, tasks[-1], service.spec.task)
+                    primary = find_slot_node(snapshot, tasks[-1], service.spec.task)
                     if primary is not None and primary.volume:  # only this node will do
                         found = [each for each in found if each.node.id == primary.node_id]
                     assert all(each.refusal for each in found), f"{service.spec.name} slot {slot} waits for nothing"

@@ -66,7 +66,7 @@ class CloneWorld(PodWorld):
 
     def submit(self, stack: Stack, name: str = "shop", **options: Any) -> stacks.Release:
         request, stack.name = DeployStackRequest(name=name, **options), name
-        stack, _ = settings.as_deployed(self.snapshot, request, stack)
+        stack, _ = settings.prepare_stack(self.snapshot, request, stack)
         for spec in stack.services:
             if stored := service_named(self.snapshot, spec.name):
                 spec.CopyFrom(merged(spec, stored.spec))  # as the API does
@@ -300,7 +300,7 @@ def test_the_leader_sleeps_until_a_preview_expires(world: CloneWorld, monkeypatc
     expires_at = world.now + 300
     world.finish()
     world.run(10)
-    monkeypatch.setattr(removal, "is_over", looks := Mock(wraps=removal.is_over))
+    monkeypatch.setattr(removal, "is_due_for_removal", looks := Mock(wraps=removal.is_due_for_removal))
     world.run(expires_at - 1 - world.now)
     assert looks.call_count < 20 and world.snapshot.services.by_name("pr_web") is not None
     world.run(3)

@@ -119,7 +119,7 @@ def test_only_a_pod_that_raises_is_set_aside_and_keeps_its_tasks(monkeypatch: py
     world = catching(deployed(pod("A", "A"), nodes=3))
     web, proxy = (world.snapshot.services.by_name(name).id for name in ("shop_web", "shop_proxy"))
     survivors = {task.id for id_ in (web, proxy) for task in world.serving(id_) if task.node_id != "n3"}
-    raising(monkeypatch, pods, "_follows", lambda *_: True)
+    raising(monkeypatch, pods, "_belongs_to_pod", lambda *_: True)
     good = world.create_service("good", service_spec(6))
     world.run(10)
     world.crash("n3")
@@ -133,7 +133,7 @@ def test_only_a_pod_that_raises_is_set_aside_and_keeps_its_tasks(monkeypatch: py
 
 
 def test_other_simulations_fail_on_a_pod(monkeypatch: pytest.MonkeyPatch) -> None:
-    raising(monkeypatch, pods, "_follows", lambda *_: True)
+    raising(monkeypatch, pods, "_belongs_to_pod", lambda *_: True)
     with pytest.raises(KeyError, match="a bug"):
         deployed(pod("A", "A"))
 
@@ -158,7 +158,7 @@ def test_a_volume_fails_over_beside_one_that_raises(
 
 def test_a_node_that_cannot_be_counted_gets_no_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
     world = catching(World(1, nodes=3))
-    raising(monkeypatch, node_cache, "tally", lambda snapshot, node: node.id == "n2")
+    raising(monkeypatch, node_cache, "tally_node", lambda snapshot, node: node.id == "n2")
     _, good = two_services(world)
     assert sorted(task.node_id for task in world.serving(good)) == ["n1"] * 3 + ["n3"] * 3
     monkeypatch.undo()

@@ -10,7 +10,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.overlaps import MAX_STOPPING
 from orchestrator.core.controllers.progress import RolloutProgress, measure
-from orchestrator.core.controllers.stall_reason import reason_of, stall_reason
+from orchestrator.core.controllers.stall_reason import stall_reason, task_stall_reason
 from orchestrator.core.store.states import is_wanted
 from orchestrator.features.findings.workloads.services import service_findings
 from tests.simulation.control_plane.forecasts import predicted
@@ -157,7 +157,7 @@ def test_an_update_waits_for_the_finishing_worker_and_everybody_sees_it() -> Non
         f"waiting until the old task of worker.1 on {node} has finished its work {DEADLINE}"
     )
     assert progress.stopping_task_id == old.id
-    assert reason_of(world.snapshot, world.snapshot.tasks[old.id], world.now).startswith(
+    assert task_stall_reason(world.snapshot, world.snapshot.tasks[old.id], world.now).startswith(
         f"is finishing its work {DEADLINE}"
     )
     (found,) = service_findings(world.snapshot, world.now)

@@ -4,8 +4,8 @@ import pytest
 from swarm.v1.control_pb2 import OUTCOME_CONVERGED
 from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, RESTART_CONDITION_NONE, TASK_STATE_STARTING, Task, UpdateStatus
 
-from orchestrator.core.controllers.losses import FLAPS, MAX_DOUBT
-from orchestrator.core.controllers.outages import GAP_WAIT, JOB_WAIT
+from orchestrator.core.controllers.losses import FLAP_THRESHOLD, MAX_REPLACEMENT_PAUSE
+from orchestrator.core.controllers.outages import JOB_WAIT, SILENT_NODE_WAIT
 from orchestrator.core.controllers.progress import measure
 from orchestrator.core.store.states import is_live
 from tests.simulation.control_plane.copying import CopyingWorld
@@ -113,7 +113,7 @@ def test_the_doubt_of_a_leader_that_hears_nobody_ends() -> None:
     leader, *workers = sorted(world.agents)
     for node_id in workers:
         world.crash(node_id)
-    world.run(MAX_DOUBT)
+    world.run(MAX_REPLACEMENT_PAUSE)
     world.new_leader()
     assert ids(world.tasks(web)) == ids(tasks)
     world.run(DOWN_AFTER + START + 3)
@@ -193,12 +193,12 @@ def test_a_writer_of_shared_storage_gets_no_second_writer_in_a_short_gap(seconds
 
 def test_the_tasks_of_a_flapping_host_are_replaced_later() -> None:
     world, web, (task,) = started(1)
-    for _ in range(FLAPS - 1):
+    for _ in range(FLAP_THRESHOLD - 1):
         gap(world, [task.node_id], 5)
         world.run(30)
     before = ids(world.tasks(web))
     world.cut(task.node_id)
-    world.run(DOWN_AFTER + GAP_WAIT - 1)
+    world.run(DOWN_AFTER + SILENT_NODE_WAIT - 1)
     assert ids(world.tasks(web)) == before
     world.run(START + 4)
     assert [each.node_id != task.node_id for each in world.serving(web)] == [True]

@@ -21,7 +21,7 @@ from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.queries.restarts import exited_by_itself
 from orchestrator.features.findings.finding import Key, key_of
 from orchestrator.features.notifications.notifier import CHECK_INTERVAL
-from orchestrator.features.notifications.settling import DEBOUNCE_DELAY, Debouncer, notable
+from orchestrator.features.notifications.settling import DEBOUNCE_DELAY, Debouncer, problems_to_report
 from tests.simulation.control_plane.health import LOOPS, TEAM, Crashing, findings_of, metrics_of
 from tests.simulation.control_plane.test_seeds import SEEDS
 from tests.simulation.control_plane.test_status import Site
@@ -39,7 +39,7 @@ class Receiver:
         self.heard: dict[str, list[str]] = defaultdict(list)
 
     def follow(self, world: World) -> None:
-        changes = self._debouncer.changes(notable(findings_of(world)), self.known, world.now)
+        changes = self._debouncer.changes(problems_to_report(findings_of(world)), self.known, world.now)
         for found in changes.appeared:
             self.known[key_of(found)] = types.Notice(type=found.type, name=found.name, kind=found.kind)
             self.heard[found.name].append(found.kind)

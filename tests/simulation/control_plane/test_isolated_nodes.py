@@ -10,7 +10,7 @@ from swarm.v1.stacks_pb2 import RELEASE_STATE_FAILED, RELEASE_STATE_ROLLED_BACK
 
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.clones import closed_egress
-from orchestrator.core.services.resuming import resumed_updates
+from orchestrator.core.services.resuming import restart_updates_after_isolation
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings.stacks.unfinished import unfinished_findings
 from tests.simulation.control_plane.stacks import StackWorld, shop
@@ -34,7 +34,7 @@ def label(world: World, value: str) -> None:
     cluster = copy_of(require_cluster(world.snapshot))
     cluster.spec.labels.clear()
     cluster.spec.labels.update({RESTORED_LABEL: value} if value else {})
-    world.commit("api", [Update(cluster), *resumed_updates(world.snapshot, cluster, world.now)])
+    world.commit("api", [Update(cluster), *restart_updates_after_isolation(world.snapshot, cluster, world.now)])
 
 
 def isolated(nodes: int) -> World:

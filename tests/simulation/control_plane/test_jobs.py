@@ -351,14 +351,14 @@ def _forgetful(snapshot: Snapshot, service: types.Service) -> types.Service:
 
 
 def test_a_leader_that_does_not_store_what_it_decided_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    right = runs.bring_up_to_date
+    right = runs.advance_runs
 
     def wrong(state: Any, *rest: Any) -> runs.Runs:
         service, wake_at = right(state, *rest)
         return runs.Runs(_forgetful(state.snapshot, service), wake_at)
 
     monkeypatch.setattr(planned_times, "ran_until", lambda *_: 0.0)  # that record alone would hide the defect
-    monkeypatch.setattr(jobs, "bring_up_to_date", wrong)
+    monkeypatch.setattr(jobs, "advance_runs", wrong)
     with pytest.raises(AssertionError, match="fired twice"):
         test_each_planned_time_leads_to_one_run(0, ALLOW)
 

@@ -11,7 +11,7 @@ from orchestrator.api.services.requests import change_service
 from orchestrator.core.objects.plain import update_object
 from orchestrator.core.services.edits import KEPT_EDITS, note_failure
 from orchestrator.core.store import copy_of, kinds
-from orchestrator.features.delivery.releases.contents import captured, drift, stack_of
+from orchestrator.features.delivery.releases.contents import capture_stack, drift, stack_of
 from orchestrator.features.delivery.requests.approval import approve
 from orchestrator.features.delivery.requests.rollbacks import roll_back
 from orchestrator.features.findings.workloads.services import service_findings
@@ -100,7 +100,7 @@ def test_the_rollback_of_a_failed_release_keeps_what_a_colleague_has_changed(wor
     assert "bob changed replicas, variable FIX of service shop_worker" in "".join(world.releases[-1].warnings)
     warnings = "".join(warning for release in world.releases for warning in release.warnings)
     assert "keeps the newer content of shop_key" in warnings and "brings back" not in warnings
-    drifted = drift(stack_of(world.snapshot, world.releases[-1]), captured(world.snapshot, "shop"))
+    drifted = drift(stack_of(world.snapshot, world.releases[-1]), capture_stack(world.snapshot, "shop"))
     assert {"worker", "secret key"} <= set(drifted)
     world.ask(roll_back)
     assert variables(world, "worker") == ["VERSION=B"]

@@ -27,7 +27,7 @@ def test_the_promises_hold_together_under_faults(seed: int) -> None:
 
 def test_the_judge_fails_a_swarm_that_lets_a_database_leave_its_data(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("clones.rehearsals", "requests.deploying"):
-        monkeypatch.setattr(f"orchestrator.features.delivery.{module}.left_data", lambda *_, **__: [])
+        monkeypatch.setattr(f"orchestrator.features.delivery.{module}.describe_data_left_behind", lambda *_, **__: [])
     judge = Judge(1)
     with pytest.raises(AssertionError):
         judge.play([Round(1, Action.RENAME_VOLUME)])

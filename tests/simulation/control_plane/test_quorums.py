@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import MoveServiceRequest
 
 from orchestrator.api.volumes import moves
-from orchestrator.core.controllers.disruption import holding_on
+from orchestrator.core.controllers.disruption import slots_blocking_stop
 from orchestrator.core.controllers.progress import measure
 from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.quorums import QuorumWorld
@@ -159,13 +159,13 @@ def test_status_reports_a_majority_on_one_host_and_rebalancing_ends_that(shape, 
     drain(world, "n1", "n2")
     assert world.nodes() == ["n3"] * 3 and "majority-on-one-host" in kinds_of(world)
     task = next(iter(world.healthy().values()))
-    assert holding_on(world.snapshot, task, world.now, in_reboot=True)
+    assert slots_blocking_stop(world.snapshot, task, world.now, in_reboot=True)
     for node_id in ("n1", "n2"):
         world.set_availability(node_id, ACTIVE)
     world.rebalance()
     assert world.nodes() == ["n1", "n2", "n3"] and not kinds_of(world)
     task = next(iter(world.healthy().values()))
-    assert not holding_on(world.snapshot, task, world.now, in_reboot=True)
+    assert not slots_blocking_stop(world.snapshot, task, world.now, in_reboot=True)
 
 
 @with_and_without_volumes

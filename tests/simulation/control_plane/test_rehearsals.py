@@ -11,8 +11,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Rehearsal, RehearsalSpec
 
 from orchestrator.core.store import Create, Update, copy_of
-from orchestrator.features.delivery.clones.rehearsals import waiting_for
-from orchestrator.features.delivery.releases.left_data import left_data
+from orchestrator.features.delivery.clones.rehearsals import describe_progress
+from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
 from tests.simulation.control_plane.stacks import version_of
@@ -130,7 +130,7 @@ def test_a_rehearsal_says_what_it_waits_for(world: World) -> None:
     world.statuses = {"B": 0}
     begun = world.submit(with_database("B"), rehearse=RehearsalSpec())
     world.run(55)
-    said = waiting_for(world.snapshot, world.snapshot.releases[begun.id], world.now)
+    said = describe_progress(world.snapshot, world.snapshot.releases[begun.id], world.now)
     assert said.startswith("Updating the clone") and "shop.test/ does not answer" in said
 
 
@@ -182,7 +182,7 @@ def test_which_data_is_left(name: str, source: str, target: str, prune: bool, is
     stack = with_database("B")
     (mount,) = stack.services[-1].task.container.mounts
     stack.services[-1].name, mount.source, mount.target = f"shop_{name}", source, target
-    assert bool(left_data(World().snapshot, stack, prune=prune)) == is_left
+    assert bool(describe_data_left_behind(World().snapshot, stack, prune=prune)) == is_left
 
 
 def test_a_database_leaves_its_data_if_it_looks_elsewhere(world: World) -> None:
@@ -199,7 +199,9 @@ def test_a_database_leaves_its_data_if_it_looks_elsewhere(world: World) -> None:
         db, stack = copy_of(world.service("db")), with_database("B")
         for container, word in ((db.spec.task.container, old), (stack.services[-1].task.container, new)):
             (container.args if word.startswith("-") else container.env).append(word)
-        assert bool(left_data(world.snapshot.with_changes([Update(db)]), stack, prune=False)) == is_left, (old, new)
+        assert (
+            bool(describe_data_left_behind(world.snapshot.with_changes([Update(db)]), stack, prune=False)) == is_left
+        ), (old, new)
 
 
 def test_a_database_leaves_its_data_only_with_consent(world: World) -> None:

@@ -15,7 +15,7 @@ from orchestrator.core.controllers.progress import measure
 from orchestrator.core.queries.roles import is_database, role_of
 from orchestrator.core.services.databases import has_opened_data
 from orchestrator.core.services.upgrades import DataSettings
-from orchestrator.core.services.verdicts import outcomes
+from orchestrator.core.services.verdicts import served_by_revision
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.delivery.releases import carrying
 from orchestrator.features.findings.stacks.releases import release_findings
@@ -156,7 +156,7 @@ def test_the_history_does_not_call_a_paused_version_served(world: DataWorld) -> 
     world.release_of(forum("A", db="db:2-reached"))
     db = world.service("db")
     assert db.update_status.state == types.UPDATE_STATE_PAUSED
-    served = outcomes(world.snapshot, db)
+    served = served_by_revision(world.snapshot, db)
     assert {world.snapshot.revisions[id_].number: served[id_] for id_ in served} == {1: True, 2: False}
 
 

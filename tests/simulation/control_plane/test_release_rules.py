@@ -16,8 +16,8 @@ from orchestrator.core.services.requested_rollbacks import roll_back_service
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests.approval import approve
-from orchestrator.features.delivery.requests.deploying import abandon, deploy
-from orchestrator.features.delivery.requests.history import described
+from orchestrator.features.delivery.requests.deploying import deploy, record_refused_deployment
+from orchestrator.features.delivery.requests.history import describe_requests
 from orchestrator.features.delivery.requests.rollbacks import roll_back
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
@@ -41,7 +41,9 @@ def world() -> RequestWorld:
 def fail_to_deploy(world: RequestWorld, how: str) -> None:
     if how == "files":
         caller = ReleaseOptions(actor=Actor(user=world.user))
-        world._api(abandon(world.snapshot, "shop", "a typo", world.now, ids=world.new_id, options=caller))
+        world._api(
+            record_refused_deployment(world.snapshot, "shop", "a typo", world.now, ids=world.new_id, options=caller)
+        )
     elif how == "shared release":  # the same files, while the release of another user runs
         for world.user in ("eve", "ann"):
             world.submit(files("C", worker="bad"))
@@ -113,7 +115,11 @@ def test_a_script_does_not_undo_the_rollback_for_which_its_deployment_waits(worl
 def test_a_script_that_has_stopped_waiting_ends_only_its_rehearsal(world) -> None:
     world.submit(files("C"), rehearse=RehearsalSpec())
     caller = ReleaseOptions(actor=Actor(user="ann"))
-    world._api(abandon(world.snapshot, "shop", "it stopped waiting", world.now, ids=world.new_id, options=caller))
+    world._api(
+        record_refused_deployment(
+            world.snapshot, "shop", "it stopped waiting", world.now, ids=world.new_id, options=caller
+        )
+    )
     world.ask(roll_back)
     assert (world.production(), world.stages()[1]) == ({"B"}, "superseded")
 
@@ -277,7 +283,7 @@ def test_a_waiting_request_names_each_newer_change_and_its_user(world) -> None:
     repair(world)
     world.audited_user = ""
     world.until_quiet()
-    request = next(described(world.snapshot, "shop", world.now, world.store.audit))
+    request = next(describe_requests(world.snapshot, "shop", world.now, world.store.audit))
     assert request.detail.endswith("undo that; the changes: service update shop_web by bob (task.container.env)")
 
 

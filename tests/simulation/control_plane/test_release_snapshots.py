@@ -13,7 +13,7 @@ from orchestrator.core.store import Update, copy_of
 from orchestrator.features.delivery.clones.keeping import OnProgress
 from orchestrator.features.delivery.releases import beginning
 from orchestrator.features.delivery.releases.options import ReleaseOptions
-from orchestrator.features.findings.storage.data import return_to_snapshots
+from orchestrator.features.findings.storage.data import commands_to_return_to_snapshots
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import has_served
@@ -79,7 +79,7 @@ def test_the_way_back_restores_no_snapshot_of_a_node_that_was_not_given_the_volu
             types.Node(description={"used_volumes": [{"name": each} for each in volumes]}, given={"names": given})
         )
         world._api([Update(node)])
-        return return_to_snapshots(world.snapshot, release)
+        return commands_to_return_to_snapshots(world.snapshot, release)
 
     assert not report(world.home, names[:1], names[:1])
     assert not report(min(world.agents.keys() - {world.home}), names, [])

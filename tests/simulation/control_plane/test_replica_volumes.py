@@ -6,9 +6,9 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.services.requests import plan_of
 from orchestrator.core.store import Create
-from orchestrator.core.store.states import holds_place
-from orchestrator.core.volumes.node_data import only_on
-from orchestrator.features.findings.storage.replicas import split_replicas
+from orchestrator.core.store.states import holds_node_resources
+from orchestrator.core.volumes.node_data import data_only_on
+from orchestrator.features.findings.storage.replicas import split_replica_findings
 from tests.simulation.advice.cases import change, start
 from tests.simulation.control_plane.world import World, service_spec
 
@@ -84,7 +84,7 @@ def test_a_waiting_replica_never_takes_the_directory_of_one_that_is_being_replac
     def run_and_check() -> None:
         for _ in range(40):
             world.run(0.5)
-            assert all(owners[task.node_id] == task.slot for task in world.tasks(db) if holds_place(task))
+            assert all(owners[task.node_id] == task.slot for task in world.tasks(db) if holds_node_resources(task))
 
     world.update_service(db, lambda spec: spec.task.container.env.append("MODE=new"))
     run_and_check()
@@ -122,7 +122,7 @@ def test_status_reports_spread_replicas_once_their_contents_differ(
         spec.task.container.hostname = "web-{{.Task.Slot}}"
     web = start(world, spec)
     report_volume(world, web, is_written=is_written)
-    assert len(list(split_replicas(world.snapshot, world.snapshot.services[web]))) == is_reported
+    assert len(list(split_replica_findings(world.snapshot, world.snapshot.services[web]))) == is_reported
 
 
 @pytest.mark.parametrize("target", ["/var/cache/nginx", "/app/cache", "/home/app/.cache/pip"])
@@ -132,8 +132,8 @@ def test_replicas_with_a_cache_spread_and_fail_over(target: str) -> None:
     report_volume(world, web, is_written=True)
     lost, *_ = nodes = nodes_of(world, web)
     assert len(set(nodes)) == 3
-    assert not only_on(world.snapshot, world.snapshot.nodes[lost])
-    assert not list(split_replicas(world.snapshot, world.snapshot.services[web]))
+    assert not data_only_on(world.snapshot, world.snapshot.nodes[lost])
+    assert not list(split_replica_findings(world.snapshot, world.snapshot.services[web]))
     world.crash(lost)
     world.run(40)
     assert len(nodes_of(world, web)) == 3 and lost not in nodes_of(world, web)

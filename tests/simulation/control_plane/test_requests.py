@@ -21,7 +21,7 @@ from orchestrator.features.delivery.releases.contents import source_drift
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import deploying
 from orchestrator.features.delivery.requests.approval import approve
-from orchestrator.features.delivery.requests.history import described
+from orchestrator.features.delivery.requests.history import describe_requests
 from orchestrator.features.delivery.requests.rollbacks import roll_back
 from orchestrator.features.delivery.sources import follower
 from orchestrator.features.findings.stacks.sources import source_findings
@@ -57,7 +57,7 @@ class RequestWorld(CloneWorld):
         self.run(1)
 
     def stages(self) -> list[str]:
-        return [stage_of(each) for each in described(self.snapshot, "shop", self.now, self.store.audit)][::-1]
+        return [stage_of(each) for each in describe_requests(self.snapshot, "shop", self.now, self.store.audit)][::-1]
 
     def advice(self) -> list[str]:
         return [each.advice for each in source_findings(self.snapshot)]
@@ -81,7 +81,7 @@ def test_a_revert_wins_although_it_builds_for_longer_than_the_rehearsal_takes(wo
     git = Repository(world)
     git.push(files("B"))
     world.run(5)
-    (request,) = described(world.snapshot, "shop", world.now, world.store.audit)
+    (request,) = describe_requests(world.snapshot, "shop", world.now, world.store.audit)
     assert stage_of(request) == "rehearsing" and "the clone" in request.detail
     git.build_time = 120
     git.push(files("A"))
@@ -193,7 +193,9 @@ def test_a_rollback_undoes_what_was_released_after_a_failed_request(world: Reque
         git.push(stack)
         world.until_quiet()
     world._api(
-        deploying.abandon(world.snapshot, "shop", "a typo", world.now, ids=world.new_id, options=ReleaseOptions())
+        deploying.record_refused_deployment(
+            world.snapshot, "shop", "a typo", world.now, ids=world.new_id, options=ReleaseOptions()
+        )
     )
     world.until_quiet()
     world.ask(approve, 2)

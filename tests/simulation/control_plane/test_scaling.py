@@ -11,7 +11,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.inside_pb2 import LookRequest, LookResponse, TaskUsage
 
-from orchestrator.core.controllers.scaling import CALM, INTERVAL
+from orchestrator.core.controllers.scaling import INTERVAL, SCALE_DOWN_WINDOW
 from orchestrator.core.services.changes import update_service
 from orchestrator.manager.autoscaler import Autoscaler
 from orchestrator.stacks.model import Stack
@@ -73,13 +73,13 @@ def test_the_replicas_follow_a_tripled_load_in_a_minute_without_swinging(seed: i
     scaled.meters.start_cost = 3.0
     base = scaled.world.rng.uniform(1.5, 2.0)
     assert set(scaled.run(60, scaled.noisy(base))) == {2}
-    counts = scaled.run(2 * CALM, scaled.noisy(3 * base))
+    counts = scaled.run(2 * SCALE_DOWN_WINDOW, scaled.noisy(3 * base))
     assert counts[round(60 / INTERVAL) - 1] >= 3 * base / 1.15
     assert counts == sorted(counts) and counts[-1] <= math.ceil(3 * base * 1.07) + 1
     assert scaled.world.pods() == [("A", "A")] * counts[-1]
 
-    falling = scaled.run(CALM + 60, scaled.noisy(0.2))
-    assert set(falling[: round(CALM / INTERVAL) // 2]) == {counts[-1]}
+    falling = scaled.run(SCALE_DOWN_WINDOW + 60, scaled.noisy(0.2))
+    assert set(falling[: round(SCALE_DOWN_WINDOW / INTERVAL) // 2]) == {counts[-1]}
     assert falling == sorted(falling, reverse=True) and falling[-1] == 2
     scaled.world.settle()
     assert len(scaled.world.pods()) == 2
@@ -98,16 +98,16 @@ def test_missing_figures_never_shrink_a_service(silent: float, by: str) -> None:
     scaled = Scaled(shop(by=by))
     scaled.run(60, lambda: 6)
     scaled.meters.silent = silent
-    assert set(scaled.run(CALM + 60, lambda: 0)) == {6}
+    assert set(scaled.run(SCALE_DOWN_WINDOW + 60, lambda: 0)) == {6}
     scaled.meters.silent = 0
-    assert scaled.run(CALM + 20, lambda: 0)[-1] == 2
+    assert scaled.run(SCALE_DOWN_WINDOW + 20, lambda: 0)[-1] == 2
 
 
 def test_a_new_leader_waits_before_it_shrinks() -> None:
     scaled = Scaled(shop())
     scaled.run(60, lambda: 5)
     scaled.new_leader()
-    assert set(scaled.run(CALM, lambda: 0)) == {5}
+    assert set(scaled.run(SCALE_DOWN_WINDOW, lambda: 0)) == {5}
     assert scaled.run(30, lambda: 0)[-1] == 2
 
 
@@ -131,7 +131,7 @@ def test_deployments_and_rollbacks_keep_the_count() -> None:
 def test_turning_it_on_takes_no_replica_and_turning_it_off_returns_to_the_spec() -> None:
     scaled = Scaled(pod("A", "A", replicas=5))
     release(scaled.world, shop())
-    assert set(scaled.run(CALM, lambda: 0)) == {5}
+    assert set(scaled.run(SCALE_DOWN_WINDOW, lambda: 0)) == {5}
     release(scaled.world, pod("A", "A", replicas=2))
     assert len(scaled.world.pods()) == 2 and not scaled.world.service("web").HasField("scaling")
 

@@ -13,7 +13,7 @@ from orchestrator.core.controllers import leases
 from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.queries import singletons
 from orchestrator.core.services import changes
-from orchestrator.core.services.canaries import as_canary
+from orchestrator.core.services.canaries import turn_update_into_canary
 from orchestrator.core.services.undoing import earlier_revision
 from orchestrator.core.store import Update, copy_of
 from tests.simulation.control_plane.leasing import LeasingWorld
@@ -142,7 +142,9 @@ def test_a_canary_is_refused_and_settings_without_their_effect_are_named() -> No
         "service beat is a singleton in each of its slots; for one task in all, give it one replica"
     ]
     with pytest.raises(FailedPrecondition, match="a canary would run beside it"):
-        as_canary(world.snapshot, service, update.changes, UpdateServiceRequest(spec=spec, canary_tasks=1), world.now)
+        turn_update_into_canary(
+            world.snapshot, service, update.changes, UpdateServiceRequest(spec=spec, canary_tasks=1), world.now
+        )
 
 
 def live(seed: int, **defects: bool) -> None:
@@ -200,7 +202,7 @@ def test_a_planted_defect_is_noticed(defect: str, monkeypatch: pytest.MonkeyPatc
     if defect == "short wait":
         monkeypatch.setattr(leases, "TAKEOVER_DELAY", 15.0)
     elif defect == "forgets removed services":
-        monkeypatch.setattr(singletons, "_of_removed_services", lambda *_: ())
+        monkeypatch.setattr(singletons, "_tasks_of_removed_services", lambda *_: ())
     with pytest.raises(AssertionError, match="runs twice"):
         for seed in range(100):
             live(seed, **({} if " " in defect else {defect: True}))

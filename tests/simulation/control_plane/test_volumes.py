@@ -25,7 +25,7 @@ from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.objects import plain
 from orchestrator.core.store import Update, copy_of, kinds
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.node_data import only_on
+from orchestrator.core.volumes.node_data import data_only_on
 from orchestrator.features.findings.stacks.unfinished import unfinished_findings
 from orchestrator.features.findings.storage.waits import explain_wait
 from orchestrator.features.findings.workloads.services import service_findings
@@ -295,7 +295,7 @@ def test_a_task_still_waits_if_its_node_was_removed() -> None:
     world.cut(primary)
     world.run(60)
     assert waits(world, db)
-    assert [(each.name, each.services) for each in only_on(world.snapshot, world.snapshot.nodes[primary])] == [
+    assert [(each.name, each.services) for each in data_only_on(world.snapshot, world.snapshot.nodes[primary])] == [
         ("data", ["db"])
     ]
     assert world.remove_node(primary)

@@ -505,7 +505,7 @@ class World:
         return sorted(self.snapshot.tasks.of_service(service_id), key=lambda task: (task.slot, task.meta.created_index))
 
     def serving(self, service_id: str) -> list[Task]:
-        heard = {task.id for task in self.snapshot.heard_tasks(service_id)}
+        heard = {task.id for task in self.snapshot.tasks_except_on_silent_nodes(service_id)}
         return [
             task
             for task in self.tasks(service_id)

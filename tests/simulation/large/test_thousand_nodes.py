@@ -120,7 +120,7 @@ def test_nothing_waits_for_an_unfit_node_and_a_new_leader_notices_its_death(simu
         sick.fault, sick.running = types.HostFault(kind=types.HostFault.KIND_DISK_HANGS), set()
         sick.session.cancel()
         await swarm.until(lambda: is_out_of_service(swarm.store.snapshot().nodes["n0"]) and swarm.all_run())
-        await asyncio.wait_for(swarm.managers["m1"].hub.until_applied(swarm.store.snapshot().index), 2)
+        await asyncio.wait_for(swarm.managers["m1"].hub.wait_for_watermark(swarm.store.snapshot().index), 2)
         sick.cut()
         await swarm.restart("m1")
         await swarm.until(lambda: not is_out_of_service(swarm.store.snapshot().nodes["n0"]))

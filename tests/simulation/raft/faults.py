@@ -210,7 +210,7 @@ class Faults:
 
     def _remove(self, leader: Host, gone: str, members: list[str], what: str = "member removed") -> None:
         def without(now: pb.RaftConfiguration) -> pb.RaftConfiguration:
-            return membership.without(now, gone, frozenset(members))
+            return membership.without_member(now, gone, frozenset(members))
 
         self._propose_change(leader, without, what, gone)
 

@@ -14,7 +14,7 @@ from orchestrator.core.raft.elections import Elections
 @contextmanager
 def removed_members_are_refused() -> Iterator[None]:
     """A member refuses calls of those that it believes to be removed. It never learns that they are members again."""
-    without, with_learner = membership.without, membership.with_learner
+    without, with_learner = membership.without_member, membership.with_learner
 
     def remove(configuration: pb.RaftConfiguration, node_id: str, reachable: frozenset[str]) -> pb.RaftConfiguration:
         changed = without(configuration, node_id, reachable)

@@ -87,7 +87,7 @@ class Rules:
         other = host.core
         if other is None or other.term > core.term or match <= max(other.base_index, core.base_index):
             return
-        if not membership.names(core.history.current, peer, host.links.log_id):
+        if not membership.has_member(core.history.current, peer, host.links.log_id):
             return  # it has begun a new log
         theirs, ours = other.entry(match), core.entry(match)
         if theirs is None or ours is None or theirs[2] != ours[2]:

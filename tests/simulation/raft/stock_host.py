@@ -22,7 +22,7 @@ from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.consensus import Committed, Member
 from orchestrator.core.raft import membership
-from orchestrator.core.raft.engine import MemberNode, RaftRole, prepare_library, ticking
+from orchestrator.core.raft.engine import MemberNode, RaftRole, prepare_library, use_library_clock
 from orchestrator.core.raft.proposals import Proposal
 from tests.simulation.raft.hosts import COMPACTION, TIMINGS, Host
 from tests.simulation.raft.network import BOMB, Bytes, VirtualLinks
@@ -121,7 +121,7 @@ class StockCore:
             logCompactionMinEntries=COMPACTION.entries,
             dynamicMembershipChange=host.world.options.change_members,
         )
-        with ticking(self.clock):
+        with use_library_clock(self.clock):
             self.member = Registers(
                 self._on_applied,
                 MemberNode(host.name),
@@ -152,7 +152,7 @@ class StockCore:
 
     def tick(self, wait: float) -> None:
         self._asked = 0
-        with ticking(self.clock):
+        with use_library_clock(self.clock):
             self._host.links.deliver(0)
             self.member.doTick(0)
 
@@ -243,7 +243,9 @@ class StockCore:
     @property
     def history(self) -> Any:
         names = sorted({self._host.name, *(node.id for node in self._of("otherNodes"))})
-        return SimpleNamespace(current_index=0, current=membership.initial(Member(name, f"{name}:1") for name in names))
+        return SimpleNamespace(
+            current_index=0, current=membership.initial_configuration(Member(name, f"{name}:1") for name in names)
+        )
 
     def _is_ready(self) -> bool:
         own_entry = self._of("noopIDx")

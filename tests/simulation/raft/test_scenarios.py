@@ -132,7 +132,7 @@ def test_a_change_of_members_whose_caller_has_gone_changes_nothing() -> None:
     made, leader, one, _ = settled()
     last = leader.core.last_index
     proposal = Proposal(b"", made.now, lambda _: None)
-    change = functools.partial(membership.without, node_id=one.name, reachable=frozenset(made.hosts))
+    change = functools.partial(membership.without_member, node_id=one.name, reachable=frozenset(made.hosts))
     leader.links.post(leader.core.change_configuration, change, proposal)
     proposal.expire()
     for _ in range(10):
@@ -248,7 +248,7 @@ def test_a_tick_waits_where_there_is_nothing_to_do_yet(monkeypatch: pytest.Monke
 def test_a_full_disk_is_not_called_empty_while_the_member_syncs() -> None:
     made, leader, one, _ = settled()
     spoken: list[pb.RaftMessage] = []
-    one.disk_begins = lambda _, message: spoken.append(message)  # type: ignore[method-assign]
+    one.disk_sync_started = lambda _, message: spoken.append(message)  # type: ignore[method-assign]
     one.core._no_room_for = (1 << 20, 1)
     one.core._is_disk_full = lambda: True  # type: ignore[method-assign]
     write(leader, b"k v")
@@ -320,4 +320,4 @@ def test_a_leader_whose_votes_arrived_late_is_in_touch_with_its_followers(monkey
     made.network.heal_all()
     made.idle(10)
     assert made.leader() is held[0][0]
-    assert made.leader().core.in_touch() == made.hosts.keys() - {made.leader().name}
+    assert made.leader().core.connected_member_ids() == made.hosts.keys() - {made.leader().name}

@@ -60,12 +60,17 @@ DEFECTS = {
         rules.GOES_OUT, 10, [(rollbacks, "_follows_own_failure", _follows_any_failure)]
     ),
     "earlier-release-is-blamed": Defect(
-        rules.UNDOES_EXACTLY, 48, [(crashes, "_began_later", _NEVER), (crashes, "_running", _still_has_revisions)]
+        rules.UNDOES_EXACTLY,
+        48,
+        [
+            (crashes, "_has_later_release_before_crash", _NEVER),
+            (crashes, "_services_still_on_release", _still_has_revisions),
+        ],
     ),
     "one-way-is-forgotten": Defect(rules.WAY_BACK, 12, [(ReleaseHistory, "one_way_since", _returning(None))]),
     "secret-of-update-is-removed": Defect(rules.WAY_BACK, 15, [(in_use, "_is_updating", _NEVER)]),
     "older-request-undoes-repair": Defect(
-        rules.NOTHING_OLDER, 10, [(module, "changed_since", _NOTHING) for module in (approval, deploying)]
+        rules.NOTHING_OLDER, 10, [(module, "services_changed_since", _NOTHING) for module in (approval, deploying)]
     ),
     "manual-change-is-not-named": Defect(rules.NOTHING_OLDER, 3, [(deploy, "undone_changes", _NOTHING)]),
     "unstated-replicas-are-reset": Defect(

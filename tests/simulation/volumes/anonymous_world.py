@@ -8,7 +8,7 @@ from swarm.specs.storage.anonymous import SET_ASIDE_FOR, belongs_to, keeps_anony
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Update, copy_of
-from orchestrator.core.volumes.given_volumes import after_report
+from orchestrator.core.volumes.given_volumes import record_after_report
 from orchestrator.features.findings.storage.anonymous import anonymous_volume_findings
 from tests.simulation.control_plane.world import World, service_spec
 
@@ -100,7 +100,7 @@ class AnonymousWorld(World):
         for name, files in sorted(self.disks[node_id].items()):
             node.description.used_volumes.add(name=name, size_bytes=sum(map(len, files)) if name in measured else 0)
         if node != old:
-            node.given.CopyFrom(after_report(self.snapshot, old, node))
+            node.given.CopyFrom(record_after_report(self.snapshot, old, node))
             self.commit("dispatcher", [Update(node)])
 
     def run(self, seconds: float) -> None:

@@ -13,10 +13,10 @@ from swarm.rules.reports import fit_description, is_cut
 from swarm.rules.volume_versions import ContentsSource
 from swarm.v1.types_pb2 import HeldVolume, NodeDescription, Successor, UsedVolume, Volume
 
-from agent.volumes.copies import About, copied_to
+from agent.volumes.copies import About, copy_target_ids
 from agent.volumes.history import VersionHistory
-from agent.volumes.replication.generations import is_succeeded, must_keep, on_primary
-from agent.volumes.replication.reporting import order_for_cutting
+from agent.volumes.replication.generations import is_replaced_by, metadata_after_activation, must_keep
+from agent.volumes.replication.reporting import sort_for_truncation
 
 Files = frozenset[int]
 
@@ -95,9 +95,9 @@ class Host:
             disk.copies.pop(name, None)
         if source is ContentsSource.COPY:
             taken, disk.volumes[name], disk.used_at[name] = kept[0], kept[1], now
-        disk.notes[name] = on_primary(taken, volume, epoch, is_copy=source is ContentsSource.COPY)
+        disk.notes[name] = metadata_after_activation(taken, volume, epoch, is_copy=source is ContentsSource.COPY)
         if name in disk.volumes and not disk.notes[name].version.branches:
-            self.history.before_writes(name)
+            self.history.advance_before_writes(name)
 
     def provide(self, name: str, now: float) -> None:
         """Raises FailedPrecondition."""
@@ -106,10 +106,10 @@ class Host:
         self.disk.volumes.setdefault(name, frozenset())
         self.disk.used_at[name] = now
         self.expected.add(name)
-        self.history.before_writes(name)
+        self.history.advance_before_writes(name)
 
     def label(self, volume: Volume, *, in_use: bool) -> About:
-        label = self.history.before_copy(volume.spec.name, in_use=in_use)
+        label = self.history.version_for_copy(volume.spec.name, in_use=in_use)
         label.generation = volume.home.generation
         return label
 
@@ -123,8 +123,8 @@ class Host:
         return frozenset() if is_kept else old - files
 
     def hear_of_primary(self, volume: Volume, epoch: int) -> None:
-        note, current = self.disk.notes.get(volume.spec.name), on_primary(About(), volume, epoch)
-        if note is not None and is_succeeded(note, current):
+        note, current = self.disk.notes.get(volume.spec.name), metadata_after_activation(About(), volume, epoch)
+        if note is not None and is_replaced_by(note, current):
             since = volume.home.since
             note.successor.CopyFrom(Successor(node_name=volume.home.node_id, term=current.version.term, since=since))
 
@@ -149,14 +149,14 @@ class Host:
             note, volume = disk.notes.get(name), by_name.get(name, Volume())
             if note is not None:
                 description.contents.append(self.history.reported(name, note, in_use=name in used))
-            is_copied_here = node_id in copied_to(volume)
+            is_copied_here = node_id in copy_target_ids(volume)
             had_primary = note is not None and note.volume_id
             if had_primary and (name not in held or (held[name].generation <= note.generation and not is_copied_here)):
                 held[name] = HeldVolume(name=name, volume_id=note.volume_id, generation=note.generation)
                 held[name].leased = volume.home.node_id == node_id and volume.spec.copies.HasField("failover")
                 held[name].compared_with = self.compared_with.get(name, "")
         description.volumes.extend(held.values())
-        order_for_cutting(description, declared)
+        sort_for_truncation(description, declared)
         if is_cut(description):
             description.ClearField("problems")
         description.CopyFrom(fit_description(description))

@@ -17,8 +17,13 @@ from orchestrator.api.volumes.moves import move_volume
 from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntent, NodeIntents, Ready
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
-from orchestrator.core.volumes.contents import not_given
-from orchestrator.core.volumes.given_volumes import MAX_UNREPORTED, after_report, before_forgetting, give_volumes
+from orchestrator.core.volumes.contents import nodes_never_given_volume
+from orchestrator.core.volumes.given_volumes import (
+    MAX_UNREPORTED,
+    give_volumes,
+    record_after_report,
+    record_volumes_of_removed_tasks,
+)
 from orchestrator.core.volumes.removal import volume_users
 from orchestrator.core.volumes.usage import holders_of
 from tests.simulation.control_plane.world import World
@@ -340,12 +345,12 @@ def test_the_mounts_of_many_replicas_are_read_once_and_each_slot_keeps_its_own_v
     new = copy_of(old)
     new.description.missing_volumes.extend(["shared", "slot1", "slot2", "slot3"])
     with at_most_lines(3_000):
-        record = after_report(world.snapshot, old, new)
+        record = record_after_report(world.snapshot, old, new)
     assert list(record.names) == ["shared", "slot1", "slot2"]
 
     removals = [Remove(kinds.TASK, task.id) for task in world.snapshot.tasks]
     with at_most_lines(3_000):
-        [change] = before_forgetting(world.snapshot, world.snapshot, removals)
+        [change] = record_volumes_of_removed_tasks(world.snapshot, world.snapshot, removals)
     assert list(change.object.given.names) == ["shared", "slot1", "slot2"]
 
 
@@ -380,7 +385,7 @@ def test_a_copy_counts_if_its_report_arrives_after_its_node_has_lost_the_role(
     world.run(1)
     assert target not in copy_holders(world.snapshot.volumes.by_name("data"))
     report(target)
-    assert not not_given(world.snapshot, "data") and not ignored(world)
+    assert not nodes_never_given_volume(world.snapshot, "data") and not ignored(world)
 
 
 def test_an_unused_copy_is_named_only_if_it_may_have_more_than_the_volume() -> None:
@@ -391,7 +396,7 @@ def test_an_unused_copy_is_named_only_if_it_may_have_more_than_the_volume() -> N
     node = copy_of(world.snapshot.nodes[holder])
     node.given.ClearField("names")
     world._api([Update(node)])
-    assert not_given(world.snapshot, "data") == {holder} and not ignored(world)
+    assert nodes_never_given_volume(world.snapshot, "data") == {holder} and not ignored(world)
     world.crash("n2")
     world.run(30)
     assert len(ignored(world)) == 1

@@ -9,7 +9,7 @@ from orchestrator.core.services.changes import create_service
 from orchestrator.core.services.inherited_files import inherited_files_warnings
 from orchestrator.core.store import Update, copy_of
 from orchestrator.core.volumes.departures import departures
-from orchestrator.core.volumes.node_data import only_on
+from orchestrator.core.volumes.node_data import data_only_on
 from orchestrator.core.volumes.usage import services_using
 from orchestrator.features.delivery.releases.draft import Draft
 from orchestrator.features.delivery.releases.reverting import as_rollback
@@ -105,7 +105,7 @@ def test_an_interchangeable_replica_leaves_a_lost_node_at_once_and_that_node_may
     world.crash(lost := world.task().node_id)
     world.run(25)
     assert world.task().node_id != lost and is_quiet(world)
-    assert not only_on(world.snapshot, world.snapshot.nodes[lost])
+    assert not data_only_on(world.snapshot, world.snapshot.nodes[lost])
 
 
 def test_a_drain_moves_no_volume_of_an_interchangeable_replica() -> None:

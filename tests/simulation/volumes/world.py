@@ -35,13 +35,13 @@ from swarm.v1.types_pb2 import (
     VolumeSpec,
 )
 
-from agent.volumes.copies import About, copied_to
+from agent.volumes.copies import About, copy_target_ids
 from orchestrator.core.dispatcher.leader.nodes import NodeIntents, Ready
 from orchestrator.core.store import Create, Store, Update, copy_of, kinds
 from orchestrator.core.store.changes import to_action
-from orchestrator.core.volumes.backups.schedule import obstacle
+from orchestrator.core.volumes.backups.schedule import why_backup_cannot_start
 from orchestrator.core.volumes.contents import has_unknown_backups
-from orchestrator.core.volumes.leftovers import removable_on
+from orchestrator.core.volumes.leftovers import nodes_with_removable_leftovers
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.manager.offline import Cut, cut_changes
@@ -335,7 +335,7 @@ class VolumeWorld(World):
     def _copy(self, volume: Volume) -> None:
         name, primary = volume.spec.name, volume.home
         source, in_use = self.hosts[primary.node_id], name in self.mounted(*self.agents[primary.node_id].running)
-        targets = [node_id for node_id in copied_to(volume) if node_id in self.up()]
+        targets = [node_id for node_id in copy_target_ids(volume) if node_id in self.up()]
         if not targets or primary.conflict or (in_use and primary.HasField("leaving_since")):
             return
         label = source.label(volume, in_use=in_use)
@@ -354,7 +354,7 @@ class VolumeWorld(World):
     def _back_up(self, volume: Volume) -> None:
         volume = copy_of(self.snapshot.table(kinds.VOLUME)[volume.id])
         name, node_id = volume.spec.name, volume.home.node_id
-        if obstacle(self.snapshot, volume):
+        if why_backup_cannot_start(self.snapshot, volume):
             return
         label = self.hosts[node_id].label(volume, in_use=bool(self.agents[node_id].running))
         label.contents_at.CopyFrom(timestamp(self.now))
@@ -385,7 +385,9 @@ class VolumeWorld(World):
         """No finding advises to remove writes that are needed, and that the volume in use lacks."""
         for volume in self.declared():
             name, primary = volume.spec.name, volume.home.node_id
-            for node_id in removable_on(self.snapshot, name) & set(self.up()) if primary in self.up() else ():
+            for node_id in (
+                nodes_with_removable_leftovers(self.snapshot, name) & set(self.up()) if primary in self.up() else ()
+            ):
                 assert self.files(node_id, name) <= self.files(primary, name), f"{node_id} has writes of its own"
         for finding in self.findings():
             if finding.problem.startswith("is in use on") and "volume rm" in finding.advice:

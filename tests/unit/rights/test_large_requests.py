@@ -21,10 +21,10 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.core.controllers.core import ControlCore
 from orchestrator.core.store import Create, Snapshot, kinds
-from orchestrator.core.store.threads import LARGE, in_thread
+from orchestrator.core.store.threads import LARGE, run_scan
 from orchestrator.core.teams import admission
 from orchestrator.features.delivery.releases import beginning
-from orchestrator.features.delivery.releases.contents import loaded
+from orchestrator.features.delivery.releases.contents import load_stack
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.model import CurrentObjects
 from orchestrator.stacks.plan import plan
@@ -148,7 +148,7 @@ def test_a_thread_checks_a_template_that_a_release_names_by_its_id(ann: Member) 
 
 
 @pytest.mark.parametrize(
-    "off_the_loop", [off_loop, lambda work: in_thread(Snapshot(), lambda _: work(), about=LARGE_SPEC)]
+    "off_the_loop", [off_loop, lambda work: run_scan(Snapshot(), lambda _: work(), about=LARGE_SPEC)]
 )
 async def test_a_thread_works_for_the_same_caller(off_the_loop: Any) -> None:
     """Without a caller, it would not have the limits of a member."""
@@ -168,29 +168,29 @@ async def test_a_thread_reads_a_few_large_services(count: int, is_on_loop: bool)
     snapshot = Snapshot().with_changes(
         Create(types.Service(id=each, spec=service(each, 1000))) for each in "abcdefgh"[:count]
     )
-    assert (await in_thread(snapshot, lambda _: get_ident()) == get_ident()) == is_on_loop
+    assert (await run_scan(snapshot, lambda _: get_ident()) == get_ident()) == is_on_loop
 
 
 async def test_reads_measure_the_services_once_until_they_change() -> None:
     names = map(str, range(100))
     snapshot = Snapshot().with_changes(Create(types.Service(id=each, spec={"name": each})) for each in names)
-    await in_thread(snapshot, lambda _: None)
+    await run_scan(snapshot, lambda _: None)
     later = snapshot.with_changes(TEAMS)
     with at_most_lines(50):
-        assert await in_thread(later, lambda _: get_ident()) == get_ident()
+        assert await run_scan(later, lambda _: get_ident()) == get_ident()
 
 
 @pytest.mark.slow
 async def test_the_trial_of_a_stack_does_not_compare_all_its_services() -> None:
     api = await Api().start()
     snapshot = api.snapshot.with_changes(TEAMS)
-    many = loaded(snapshot, "shop", stack("shop", 0, 40_000).contents)
+    many = load_stack(snapshot, "shop", stack("shop", 0, 40_000).contents)
     with at_most_lines(6000 * len(many.services)):
         assert beginning.deploy(snapshot, many, ReleaseOptions(team="shop"), 0.0, ids=api.ids).is_new
 
 
 def test_the_plan_of_a_running_stack_does_not_compare_all_its_services() -> None:
-    many = loaded(Snapshot(), "shop", stack("shop", 0, 20_000).contents)
+    many = load_stack(Snapshot(), "shop", stack("shop", 0, 20_000).contents)
     current = CurrentObjects(services=[types.Service(id=spec.name, spec=spec) for spec in many.services])
     with at_most_lines(1000 * len(many.services)):
         assert not plan(many, current).changes

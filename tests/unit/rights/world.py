@@ -40,7 +40,7 @@ from orchestrator.api.nodes.proxy import NodeCalls
 from orchestrator.api.nodes.system import SystemService
 from orchestrator.client.target import Endpoint
 from orchestrator.core.store import Create, Update, copy_of
-from orchestrator.core.teams.sight import hides
+from orchestrator.core.teams.sight import is_hidden_from
 from orchestrator.docker_api.apis import LIMITS, api_of_node
 from orchestrator.docker_api.remote import LocalDaemon, RemoteManagers
 from orchestrator.docker_api.tls import TlsListener
@@ -220,7 +220,9 @@ async def running_world(directory: Path) -> AsyncIterator[World]:
         await _plant(api)
         world = World(api, directory)
         manager = RpcServer(
-            with_rights=with_rights, audit=world.audited.append, hides=lambda *asked: hides(world.api.snapshot, *asked)
+            with_rights=with_rights,
+            audit=world.audited.append,
+            hides=lambda *asked: is_hidden_from(world.api.snapshot, *asked),
         )
         agent = RpcServer()
         own = world.certificate(Role.MANAGER, "own")

@@ -11,7 +11,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Stack
 
-from agent.volumes.replication.reporting import order_for_cutting
+from agent.volumes.replication.reporting import sort_for_truncation
 from orchestrator.api.volumes.moves import move_volume
 from orchestrator.cli import main
 from orchestrator.cli.commands.service.move import wait_for_services
@@ -22,7 +22,7 @@ from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.volumes.departures import departures
 from orchestrator.core.volumes.homes import is_lost, possible_users
-from orchestrator.core.volumes.moves import end_namesake
+from orchestrator.core.volumes.moves import finish_namesake_move
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.api.volumes.test_moves import drain, node, service, task, volume, world
 
@@ -111,7 +111,7 @@ def test_a_report_begins_with_moving_volumes_and_ends_with_leftovers() -> None:
     moving.home.next_node_id = "n2"
     report = holder("left", SNAPSHOT, "idle", "data").description
     report.contents.append(left)
-    order_for_cutting(report, [moving])
+    sort_for_truncation(report, [moving])
     assert [each.name for each in report.used_volumes] == ["data", "idle", "left", SNAPSHOT]
 
 
@@ -192,9 +192,9 @@ def test_a_namesake_keeps_its_object_while_the_report_of_its_new_node_is_cut() -
     target, arrived = holder(number=2), types.Volume(id="namesake-v", spec={"name": "data"})
     arrived.home.node_id, arrived.home.generation = "n2", 2
     arrived.namesake.CopyFrom(types.Namesake(source_node_id="n1", services=["db"], slot=1))
-    assert end_namesake(world(node(1), target, service(), arrived), arrived)
+    assert finish_namesake_move(world(node(1), target, service(), arrived), arrived)
     target.description.problems.add(kind=INCOMPLETE)
-    assert not end_namesake(world(node(1), target, service(), arrived), arrived)
+    assert not finish_namesake_move(world(node(1), target, service(), arrived), arrived)
 
 
 def test_the_labels_that_a_node_reports_cannot_make_a_cache_of_a_volume_with_backups() -> None:

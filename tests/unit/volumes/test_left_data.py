@@ -8,7 +8,7 @@ from swarm.specs.storage.replacements import left_mounts
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create, Snapshot
-from orchestrator.features.delivery.releases.left_data import left_data
+from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
 from orchestrator.stacks.handover import taken_data
 from orchestrator.stacks.model import Stack
 
@@ -26,7 +26,7 @@ def spec(name: str, *mounts: str, image: str = "db:1", env: Sequence[str] = (), 
 
 def risks(before: types.ServiceSpec, *after: types.ServiceSpec) -> list[str]:
     snapshot = Snapshot().with_changes([Create(types.Service(id="old", spec=before))])
-    return left_data(snapshot, Stack("s", services=list(after)), prune=True)
+    return describe_data_left_behind(snapshot, Stack("s", services=list(after)), prune=True)
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import pytest
 from swarm.specs.storage.anonymous import lasting_name
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.volumes.anonymous import SILENCE
+from orchestrator.core.volumes.anonymous import DOWN_NODE_TIMEOUT
 from orchestrator.core.volumes.locations import Location, SharedVolumes, locate
 from tests.unit.orchestrator.core.scheduler.test_companions import has_run, mounting, services
 from tests.unit.orchestrator.core.scheduler.test_scheduler import node, snapshot, task
@@ -45,7 +45,7 @@ def test_a_slot_only_prefers_its_empty_volume_and_leaves_it_for_its_companions()
     assert located(DB, holder, stopped_on_n1(DB), shared_on=["n2"]) == Location("n2", SharedVolumes(["n2"]), inf)
 
 
-@pytest.mark.parametrize(("now", "until"), [(1000.0, 1000 + SILENCE), (1000 + SILENCE, 0.0)])
+@pytest.mark.parametrize(("now", "until"), [(1000.0, 1000 + DOWN_NODE_TIMEOUT), (1000 + DOWN_NODE_TIMEOUT, 0.0)])
 def test_a_slot_waits_for_an_anonymous_volume_on_a_lost_node_only_for_a_while(now: float, until: float) -> None:
     web, lost = mounting("w" * 25), node("n1", state=types.NODE_STATE_DOWN)  # the name holds an id
     lost.status.since.seconds = 1000

@@ -5,7 +5,13 @@ from itertools import pairwise
 import pytest
 from swarm.v1.types_pb2 import Cluster, ReadBack
 
-from orchestrator.core.volumes.backups.read_back import PARTS, after_failure, after_result, interval_of, is_due
+from orchestrator.core.volumes.backups.read_back import (
+    PARTS,
+    interval_of,
+    is_due,
+    progress_after_failure,
+    progress_after_result,
+)
 
 HOUR, DAY = 3600, 24 * 3600
 START = 20_000 * DAY
@@ -17,7 +23,7 @@ def read(progress: ReadBack, start: int, days: int, interval: float = DAY) -> li
     for now in range(start, start + days * DAY, HOUR):
         if is_due(progress, interval, now):
             readings.append((now, progress.part))
-            progress.CopyFrom(after_result(progress, ReadBack.DAMAGE_NONE, interval, now))
+            progress.CopyFrom(progress_after_result(progress, ReadBack.DAMAGE_NONE, interval, now))
     return readings
 
 
@@ -48,9 +54,9 @@ def test_a_corrected_clock_and_a_shorter_period_take_effect_at_once() -> None:
 
 
 def test_only_an_intact_reading_of_the_same_part_ends_damage() -> None:
-    damaged = after_result(ReadBack(part=7), ReadBack.DAMAGE_CORRUPT, DAY, START)
+    damaged = progress_after_result(ReadBack(part=7), ReadBack.DAMAGE_CORRUPT, DAY, START)
     assert not is_due(damaged, DAY, START + DAY - 1)
-    unreachable = after_failure(damaged, "no route to host", START + DAY)
+    unreachable = progress_after_failure(damaged, "no route to host", START + DAY)
     assert (unreachable.part, unreachable.damage) == (7, ReadBack.DAMAGE_CORRUPT)
-    repaired = after_result(unreachable, ReadBack.DAMAGE_NONE, DAY, START + 2 * DAY)
+    repaired = progress_after_result(unreachable, ReadBack.DAMAGE_NONE, DAY, START + 2 * DAY)
     assert (repaired.part, repaired.damage, repaired.problem) == (8, ReadBack.DAMAGE_NONE, "")

@@ -5,8 +5,8 @@ from copy import deepcopy
 from swarm.specs.storage.backups import read_back_of
 from swarm.v1.types_pb2 import BackupStatus, ReadBack
 
-from orchestrator.core.volumes.backups.read_back import PARTS, after_result, record
-from orchestrator.core.volumes.backups.schedule import spared
+from orchestrator.core.volumes.backups.read_back import PARTS, progress_after_result, store_progress
+from orchestrator.core.volumes.backups.schedule import protected_backups
 from orchestrator.core.volumes.backups.spared import count_part, record_backup
 
 DAY = 24 * 3600
@@ -26,9 +26,9 @@ class Repository:
         return deepcopy(read_back_of(self.status, "/b"))
 
     def read(self, day: int, damage=ReadBack.DAMAGE_NONE, before: ReadBack | None = None) -> None:
-        after = after_result(self.progress(), damage, DAY, (day + 0.5) * DAY)
+        after = progress_after_result(self.progress(), damage, DAY, (day + 0.5) * DAY)
         count_part(after, before or self.progress())
-        record(self.status, after)
+        store_progress(self.status, after)
 
     def run(self, first: int, last: int) -> Repository:
         for day in range(first, last + 1):
@@ -37,7 +37,7 @@ class Repository:
         return self
 
     def spared(self) -> list[float]:
-        return [each.at.seconds / DAY for each in spared(self.status, "/b")]
+        return [each.at.seconds / DAY for each in protected_backups(self.status, "/b")]
 
 
 def test_the_first_backup_stays_until_a_pass_is_complete() -> None:

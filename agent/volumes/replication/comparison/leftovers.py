@@ -42,7 +42,7 @@ class Leftover:
         OSError."""
         walk = Walk(self.old, self._position or Piece())
         while batch := await in_own_thread(walk.take, READ_TIMEOUT):
-            differing = await in_own_thread(lambda: self._differing(batch), READ_TIMEOUT)
+            differing = await in_own_thread(lambda: self._first_differing_piece(batch), READ_TIMEOUT)
             if differing is not None:
                 path = os.fsdecode(differing.path)
                 log.warning("%s is kept, because the volume %s has another %r", self.old, self.volume, path)
@@ -53,7 +53,7 @@ class Leftover:
             await self.if_same()
         self._position = None
 
-    def _differing(self, batch: list[Piece]) -> Piece | None:
+    def _first_differing_piece(self, batch: list[Piece]) -> Piece | None:
         readings = zip(batch, read(self.old, batch), read(self.successor, batch), strict=True)
         return next(
             (piece for piece, old, new in readings if old.modified == new.modified and old.checksum != new.checksum),

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from agent.volumes.blocks import files
 from agent.volumes.blocks.ranges import union
-from agent.volumes.listing import GONE, Tree, join, split, version
+from agent.volumes.listing import PATH_GONE_ERRNOS, Tree, join, split, version
 
 PIECE_BYTES = 64 << 10  # in a larger piece, a database would have changed some page since the last round
 BATCH = 64  # pieces that are read without a rest
@@ -49,7 +49,7 @@ class Walk:
 
     def __init__(self, root: Path, start: Piece, skipped: Container[bytes] = ()) -> None:
         self._root, self._start, self._skipped = root, start, skipped
-        self._pieces = self._below(b"")
+        self._pieces = self._pieces_below(b"")
 
     def take(self) -> list[Piece]:
         """Returns the next batch of pieces, which is empty at the end. After an error, the walk must not be used
@@ -57,7 +57,7 @@ class Walk:
         with Tree(str(self._root)) as self._tree:
             return list(islice(self._pieces, BATCH))
 
-    def _below(self, root: bytes) -> Iterator[Piece]:
+    def _pieces_below(self, root: bytes) -> Iterator[Piece]:
         waiting = [(root, self._names(root))]
         while waiting:
             parent, names = waiting[-1]
@@ -82,7 +82,7 @@ class Walk:
 
     def _status(self, path: bytes) -> os.stat_result | None:
         parent, name = split(path)
-        with files.ignoring(*GONE):
+        with files.ignoring(*PATH_GONE_ERRNOS):
             if (directory := self._tree.directory(parent)) is not None:
                 return os.lstat(name, dir_fd=directory)
         return None
@@ -104,7 +104,7 @@ def _read_file(tree: Tree, path: bytes, offsets: Sequence[int], *, cached: bool)
     parent, name = split(path)
     with ExitStack() as stack:
         handle = None
-        with files.ignoring(*GONE):
+        with files.ignoring(*PATH_GONE_ERRNOS):
             if (directory := tree.directory(parent)) is not None:
                 handle = stack.enter_context(files.opened(name, os.O_PATH | os.O_NOFOLLOW, directory))
         if handle is None or not stat.S_ISREG(os.fstat(handle).st_mode):

@@ -87,7 +87,9 @@ class ComparedCopies:
             room = MAX_KEPT_BYTES - sum(sizes) if len(kept) < MAX_KEPT else -1
             async with self.store.scratch() as directory:
                 content = directory / "content"
-                result.not_set_aside += await asyncio.to_thread(_link, trees[0], request.set_aside, content, room)
+                result.not_set_aside += await asyncio.to_thread(
+                    _link_files_that_fit, trees[0], request.set_aside, content, room
+                )
                 if exists(content):
                     await durable.sync_file_system(content)
                     aside = superseded_name(self.store, name, self.clock.wall())
@@ -114,7 +116,7 @@ def _check_paths(paths: Iterable[bytes]) -> None:
             raise InvalidArgument(f"{path[:80]!r} is not a path inside a volume")
 
 
-def _link(source: Path, paths: Sequence[bytes], target: Path, room: int) -> int:
+def _link_files_that_fit(source: Path, paths: Sequence[bytes], target: Path, room: int) -> int:
     """Hard-links the files at `paths` from `source` into `target`, up to a total of `room` bytes. Returns how many it
     left out."""
     left_out = len(paths)

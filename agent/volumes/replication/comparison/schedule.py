@@ -20,7 +20,7 @@ from swarm.concurrency.pulse import Pulse
 from swarm.rules.volume_versions import contains, is_left_behind
 from swarm.v1.types_pb2 import HeldVolume, Volume
 
-from agent.volumes.copies import About, copied_to
+from agent.volumes.copies import About, copy_target_ids
 from agent.volumes.replication.comparison.leftovers import Leftover
 from agent.volumes.replication.comparison.sender import Comparison
 from agent.volumes.store import VolumeStore
@@ -84,11 +84,11 @@ class Comparisons:
             primary = self._volumes[id_].home
             for node_id, each in list(comparisons.items()):
                 each.set_move(is_moving=node_id == primary.next_node_id)
-                if each.generation != primary.generation or node_id not in copied_to(self._volumes[id_]):
+                if each.generation != primary.generation or node_id not in copy_target_ids(self._volumes[id_]):
                     del comparisons[node_id]
         self._wake.beat()
 
-    def reading_in(self, volume: Volume, quiesce: Quiesce) -> Quiesce:
+    def quiesce_with_reads(self, volume: Volume, quiesce: Quiesce) -> Quiesce:
         """Wraps `quiesce` for one round, so that the volume's comparisons read their constantly changing pieces during
         the freeze."""
         comparisons = list(self._copies.get(volume.id, {}).values())
@@ -127,23 +127,23 @@ class Comparisons:
     def round_due(self, volume: Volume) -> float:
         """The monotonic time at which the comparison for a move needs another round of replication. NEVER if it needs
         none."""
-        comparison = self._for_move(volume)
+        comparison = self._comparison_for_move(volume)
         return self._retry_at(comparison) if comparison is not None and comparison.awaits_round else NEVER
 
     def is_compared(self, volume: Volume) -> bool:
         """Whether the copy on the destination of the volume's move was compared for this move, and matches."""
-        return (comparison := self._for_move(volume)) is not None and comparison.is_done
+        return (comparison := self._comparison_for_move(volume)) is not None and comparison.is_done
 
     def describe(self, held: HeldVolume) -> None:
         """Adds the progress of the comparison for a move to `held`, this node's report of the volume."""
         volume = self._volumes.get(held.volume_id)
-        if volume is not None and (comparison := self._for_move(volume)) is not None:
+        if volume is not None and (comparison := self._comparison_for_move(volume)) is not None:
             held.compared_bytes = comparison.compared_bytes
             held.compared_with = volume.home.next_node_id if comparison.is_done else ""
             if (failure := self._failures.get(comparison)) and not volume.home.HasField("leaving_since"):
                 held.problem = held.problem or failure.problem
 
-    def _for_move(self, volume: Volume) -> Comparison | None:
+    def _comparison_for_move(self, volume: Volume) -> Comparison | None:
         comparison = self._copies.get(volume.id, {}).get(volume.home.next_node_id)
         return comparison if comparison is not None and comparison.is_urgent else None
 
@@ -158,7 +158,7 @@ class Comparisons:
         store = self.store
         wanted = {aside: (name, store.path(name), self._remove_duplicate) for aside, name in store.duplicates.items()}
         states: dict[str, object] = dict.fromkeys(wanted)
-        for about, state in await asyncio.to_thread(self._beside_verified_copies):
+        for about, state in await asyncio.to_thread(self._leftovers_with_verified_copy):
             name = about.volume
             wanted[name], states[name] = (name, store.copies.content(name), partial(self._note_compared, about)), state
         known = {old: each for old, each in self._leftovers.items() if old in states and each[0] == states[old]}
@@ -168,7 +168,7 @@ class Comparisons:
             self._wake.beat()
         self._leftovers = known
 
-    def _beside_verified_copies(self) -> Iterable[tuple[About, object]]:
+    def _leftovers_with_verified_copy(self) -> Iterable[tuple[About, object]]:
         """Finds the volumes that have left old contents here, and of which this node also has a newer, verified copy.
 
         Returns the metadata of each, with a value that changes if the old contents must be compared again."""

@@ -57,6 +57,7 @@ class ComparisonVerdict(enum.Enum):
 @dataclass(frozen=True)
 class Suspect:
     """A piece whose checksum did not match the copy. It is checked again after the next round of replication."""
+
     reading: Reading
     read_at: float  # monotonic
     is_busy: bool = False
@@ -169,7 +170,7 @@ class Comparison:
         for piece, reading, checksum in zip(batch, ours.result(), theirs.result(), strict=True):
             self.compared_bytes += reading.size
             if reading.has_failed:
-                record.result.unreadable = _shown(piece.path)
+                record.result.unreadable = _printable_path(piece.path)
             elif reading.checksum not in (b"", checksum) and piece.path not in self._skipped:
                 self._suspects[piece] = Suspect(reading, self.clock.monotonic())
                 if self.is_urgent:
@@ -236,14 +237,14 @@ class Comparison:
             suspects = {piece: each for piece, each in left.items() if piece.path in wrong or piece.path not in skipped}
             suspects |= {piece: each for piece, each in self._suspects.items() if piece not in judged}
             new, known = sorted(wrong - self._wrong), wrong | self._wrong.intersection(each.path for each in suspects)
-            record = self._with_differences(new, len(known)) if is_complete else self.record
+            record = self._record_with_differences(new, len(known)) if is_complete else self.record
             request = UpdateComparisonRequest(set_aside=new, send_again=sorted(wrong | skipped))
             if request.send_again or record != self.record:
                 await self._save(stub, record, request)
             self._suspects, self._wrong, self._awaits_rsync = suspects, known, bool(request.send_again)
         if unrepaired := wrong.difference(new):
             raise InternalError(
-                f"{_shown(min(unrepaired))!r} still differs on {self.target.name} after it was sent again"
+                f"{_printable_path(min(unrepaired))!r} still differs on {self.target.name} after it was sent again"
             )
 
     async def _judge(self, stub: NodeCopiesAsyncStub, suspects: dict[Piece, Suspect]) -> dict[Piece, Suspect]:
@@ -259,14 +260,14 @@ class Comparison:
                 left[piece] = Suspect(reading, self.clock.monotonic(), is_busy=verdict is ComparisonVerdict.BUSY)
         return left
 
-    def _with_differences(self, new: Sequence[bytes], differing: int) -> ComparisonRecord:
+    def _record_with_differences(self, new: Sequence[bytes], differing: int) -> ComparisonRecord:
         record = deepcopy(self.record)
         result = record.result
         result.differing = differing
         if new:
             if seconds_of(result.found_at) < seconds_of(result.began_at):
                 result.found = result.not_set_aside = 0
-            result.found, result.example = result.found + len(new), _shown(new[0])
+            result.found, result.example = result.found + len(new), _printable_path(new[0])
             result.found_at.CopyFrom(timestamp(self.clock.wall()))
             log.warning(
                 "the copy of the volume %s on %s differs in %d files, such as %r",
@@ -309,5 +310,5 @@ def _position_of(record: ComparisonRecord) -> Piece | None:
     return Piece(record.position.path, record.position.offset) if record.HasField("position") else None
 
 
-def _shown(path: bytes) -> str:
+def _printable_path(path: bytes) -> str:
     return path.decode(errors="replace")

@@ -32,7 +32,7 @@ from orchestrator.core.controllers.disruption import Disruptions
 from orchestrator.core.controllers.modes.mode import Arrangement, Mode
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.core.queries.quorums import forms_quorum
-from orchestrator.core.queries.renamed_hosts import may_keep
+from orchestrator.core.queries.renamed_hosts import may_keep_task
 from orchestrator.core.queries.team_rules import constraints_of
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.store import Change, Snapshot
@@ -48,21 +48,25 @@ class Global(Mode):
     follows_nodes = True
 
     def desired(self, snapshot: Snapshot, service: Service) -> int:
-        active, paused = _suitable(snapshot, service)
+        active, paused = _count_suitable_nodes(snapshot, service)
         suitable = active + sum(any(map(is_wanted, tasks)) for _, tasks in snapshot.tasks.slots(service.id, paused))
         if any(parse_constraint(text).key == HOST_NAME for text in constraints_of(snapshot, service.spec)):
             suitable += _count_ready(snapshot, _renamed_nodes(snapshot, service))
-        return suitable or _count_ready(snapshot, kept_nodes(snapshot, service))
+        return suitable or _count_ready(snapshot, nodes_keeping_old_tasks(snapshot, service))
 
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
         nodes = view.snapshot.nodes
         changed = nodes if view.keys is None else [nodes[str(key)] for key in view.keys if key in nodes]
-        allowed = _allowed(view.snapshot, changed, view.service.spec)
+        allowed = _allowed_nodes(view.snapshot, changed, view.service.spec)
         used = {slot.key for slot in slots if slot.current}
         leaving = {slot.key for slot in slots if slot.leaving}
         excluded = [slot for slot in slots if slot.current and slot.key not in allowed]
-        kept = kept_nodes(view.snapshot, view.service) | _renamed_nodes(view.snapshot, view.service) if excluded else ()
-        changes = _stop(view, [slot for slot in excluded if slot.key not in kept])
+        kept = (
+            nodes_keeping_old_tasks(view.snapshot, view.service) | _renamed_nodes(view.snapshot, view.service)
+            if excluded
+            else ()
+        )
+        changes = _stop_slots(view, [slot for slot in excluded if slot.key not in kept])
         running = {node_id for node_id, node in sorted(allowed.items()) if _should_run(node, used)}
         changes += [view.new_task(node_id, opens_slot=True) for node_id in sorted(running - used - leaving)]
         return Arrangement(changes, [slot for slot in slots if slot.current and slot.key in running])
@@ -74,18 +78,18 @@ class Global(Mode):
         go, stay = [], []
         for slot in slots:
             node = view.snapshot.nodes.get(str(slot.key))
-            if node is None or _is_given_up(node):
+            if node is None or _is_drained_or_has_left(node):
                 go.append(slot)
             elif node.status.state == NODE_STATE_READY:
                 stay.append(slot)
-        return Arrangement(_stop(view, go), stay)
+        return Arrangement(_stop_slots(view, go), stay)
 
 
 def _count_ready(snapshot: Snapshot, node_ids: Iterable[str]) -> int:
     return sum(snapshot.nodes[id_].status.state == NODE_STATE_READY for id_ in node_ids)
 
 
-def _stop(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
+def _stop_slots(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
     """Stops the tasks of these slots. A drain waits while the tasks of other nodes do not serve."""
     disruptions = Disruptions(view, view.keys, view.idle)
     has_quorum = forms_quorum(view.snapshot, view.service)
@@ -98,7 +102,7 @@ def _stop(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
     ]
 
 
-def kept_nodes(snapshot: Snapshot, service: Service) -> set[str]:
+def nodes_keeping_old_tasks(snapshot: Snapshot, service: Service) -> set[str]:
     """The ids of the nodes that keep their old tasks although the update excludes them.
 
     They keep the tasks only until a task of the new spec has found a node."""
@@ -112,7 +116,7 @@ def kept_nodes(snapshot: Snapshot, service: Service) -> set[str]:
         if not state.has_old_spec(task):
             if state.node_condition(task) is NodeCondition.OK and _has_found_node(task):
                 return set()
-        elif _is_excluded(state, task):
+        elif _is_excluded_by_update(state, task):
             kept.add(task.node_id)
     return kept
 
@@ -127,7 +131,7 @@ def _renamed_nodes(snapshot: Snapshot, service: Service) -> set[str]:
         node = snapshot.nodes.get(task.node_id)
         if node is None or task.status.state < TASK_STATE_ASSIGNED or state.has_old_spec(task):
             continue
-        if _allowed(snapshot, [node], service.spec, task) and not _allowed(snapshot, [node], service.spec):
+        if _allowed_nodes(snapshot, [node], service.spec, task) and not _allowed_nodes(snapshot, [node], service.spec):
             kept.add(node.id)
     return kept
 
@@ -149,7 +153,7 @@ def _has_found_node(task: Task) -> bool:
     return task.status.state >= TASK_STATE_ASSIGNED or (is_unplaceable(task) and not is_refused)
 
 
-def _is_excluded(state: ServiceState, task: Task) -> bool:
+def _is_excluded_by_update(state: ServiceState, task: Task) -> bool:
     """Whether the task's node meets the task's own spec, but not the service's new spec."""
     snapshot, condition = state.snapshot, state.node_condition(task)
     own = snapshot.revisions.get(task.revision_id)
@@ -160,43 +164,47 @@ def _is_excluded(state: ServiceState, task: Task) -> bool:
     ):
         return False
     node = [snapshot.nodes[task.node_id]]
-    return bool(_allowed(snapshot, node, own.spec, task)) and not _allowed(snapshot, node, state.service.spec)
+    return bool(_allowed_nodes(snapshot, node, own.spec, task)) and not _allowed_nodes(
+        snapshot, node, state.service.spec
+    )
 
 
 def nodes_to_run_on(snapshot: Snapshot, service: Service, used: Collection[SlotKey]) -> list[str]:
     """The ids of the nodes that should have a task now. `used` contains the nodes that have one."""
-    allowed = _allowed(snapshot, snapshot.nodes, service.spec)
+    allowed = _allowed_nodes(snapshot, snapshot.nodes, service.spec)
     return sorted(node_id for node_id, node in allowed.items() if _should_run(node, used))
 
 
-def _suitable(snapshot: Snapshot, service: Service) -> tuple[int, list[str]]:
+def _count_suitable_nodes(snapshot: Snapshot, service: Service) -> tuple[int, list[str]]:
     """The number of active nodes and the ids of the paused ones, among the suitable nodes that are up.
 
     Every service listing needs this, and nodes seldom change. So the result is cached for the life of the table."""
     known = _SUITABLE.setdefault(snapshot.nodes, {})
     key = service.spec.task.placement.SerializeToString(), *constraints_of(snapshot, service.spec)
     if key not in known:
-        allowed = _allowed(snapshot, snapshot.nodes, service.spec)
+        allowed = _allowed_nodes(snapshot, snapshot.nodes, service.spec)
         up = [node for node in allowed.values() if node.status.state == NODE_STATE_READY]
         paused = [node.id for node in up if node.spec.availability == AVAILABILITY_PAUSE]
         known[key] = len(up) - len(paused), paused
     return known[key]
 
 
-def _allowed(snapshot: Snapshot, nodes: Iterable[Node], spec: ServiceSpec, task: Task | None = None) -> dict[str, Node]:
+def _allowed_nodes(
+    snapshot: Snapshot, nodes: Iterable[Node], spec: ServiceSpec, task: Task | None = None
+) -> dict[str, Node]:
     """The nodes that may keep a task with this spec, by id. For a given `task`, the former names of its host count too."""
     placement = spec.task.placement
     constraints = [parse_constraint(text) for text in constraints_of(snapshot, spec)]
     return {
         node.id: node
         for node in nodes
-        if not _is_given_up(node)
-        and all(may_keep(node, task, each) if task else each.allows(node) for each in constraints)
+        if not _is_drained_or_has_left(node)
+        and all(may_keep_task(node, task, each) if task else each.allows(node) for each in constraints)
         and runs_on(placement.platforms, node.description)
     }
 
 
-def _is_given_up(node: Node) -> bool:
+def _is_drained_or_has_left(node: Node) -> bool:
     return node.spec.availability == AVAILABILITY_DRAIN or has_left(node)
 
 

@@ -18,7 +18,7 @@ from orchestrator.core.controllers.modes.mode import Arrangement, Mode
 from orchestrator.core.controllers.outages import is_lost_for_good
 from orchestrator.core.controllers.reaper import history_limit
 from orchestrator.core.controllers.runs import (
-    bring_up_to_date,
+    advance_runs,
     is_run_requested,
     is_scheduled,
     is_skipped,
@@ -55,7 +55,7 @@ class JobMode(Mode):
         return task.status.state == TASK_STATE_COMPLETE
 
     def completed(self, snapshot: Snapshot, service: Service) -> int:
-        return sum(any(map(self.has_arrived, tasks)) for tasks in last_slots(snapshot, service).values())
+        return sum(any(map(self.has_arrived, tasks)) for tasks in slots_of_last_run(snapshot, service).values())
 
     def awaited(self, state: ServiceState, slots: Sequence[Slot]) -> Sequence[Slot] | None:
         last = last_run(state.service)
@@ -63,7 +63,7 @@ class JobMode(Mode):
             is_manual = last is not None and not last.HasField("planned_at")
             if last is None or not is_manual or last.revision_id != state.service.revision_id:
                 return None
-        ours = [slot for slot in slots if _counts(state.service, slot.tasks[0])]
+        ours = [slot for slot in slots if _belongs_to_last_run(state.service, slot.tasks[0])]
         done = [
             Slot(slot.key, slot.tasks, current=[next(filter(self.has_arrived, slot.tasks))])
             for slot in ours
@@ -83,7 +83,7 @@ class JobMode(Mode):
             for run in open_runs(view.service)
             if self._has_ended(view, run, by_run[run.number])
         }
-        service, wake_at = bring_up_to_date(view, ended, history_limit(view.snapshot))
+        service, wake_at = advance_runs(view, ended, history_limit(view.snapshot))
         changes: list[Change] = [Update(service)] if service != view.service else []
         stay: list[Slot] = []
         for run in open_runs(service):
@@ -92,13 +92,13 @@ class JobMode(Mode):
         listed = {run.number for run in service.runs}
         for number, found in by_run.items():
             if number not in kept:  # also release the finished tasks of unlisted runs, so that the reaper removes them
-                changes += _stopped(found.values(), also_ended=number not in listed)
+                changes += _stop_tasks(found.values(), also_ended=number not in listed)
         return Arrangement(changes, stay, wake_at)
 
     def _advance(self, view: ServiceView, run: JobRun, slots: dict[Place, Slot], stay: list[Slot]) -> Iterator[Change]:
         """Stops surplus tasks, creates missing ones, and adds the active slots to `stay`."""
         if run.timed_out:
-            yield from _stopped(slots.values())
+            yield from _stop_tasks(slots.values())
             return
         places = self.places(view.snapshot, view.service, slots)
         under_way = 0
@@ -108,18 +108,20 @@ class JobMode(Mode):
             if slot is None:
                 missing.append(place)
             elif self._is_done(slot):
-                yield from _stopped([slot])  # stop a successor that is no longer needed
+                yield from _stop_tasks([slot])  # stop a successor that is no longer needed
             elif not slot.current:
                 missing += [] if slot.leaving else [place]
             elif slot.newest.status.state < TASK_STATE_ASSIGNED and view.spec_is_old(slot.newest.revision_id):
                 under_way += 1
                 yield from begin_update(view, slot, UPDATE_ORDER_STOP_FIRST)  # the change may let it start
-            elif not _is_abandoned(view, slot):
+            elif not _has_failed_for_good(view, slot):
                 under_way += 1
                 stay.append(slot)
         surplus = [slots[place] for place in slots.keys() - set(places)]
         # Do not stop tasks on lost nodes. They may complete there, but the job does not wait for them.
-        yield from _stopped(slot for slot in surplus if view.node_condition(slot.tasks[-1]) is not NodeCondition.LOST)
+        yield from _stop_tasks(
+            slot for slot in surplus if view.node_condition(slot.tasks[-1]) is not NodeCondition.LOST
+        )
         for place in missing[: max(0, min(self.max_concurrent(view.service) - under_way, MAX_ACTIVE))]:
             yield view.new_task((run.number, place), opens_slot=True)
 
@@ -131,7 +133,8 @@ class JobMode(Mode):
         if not places:
             return not self.follows_nodes  # a global job waits for the first suitable node
         return all(
-            place in slots and (self._is_done(slots[place]) or _is_abandoned(view, slots[place])) for place in places
+            place in slots and (self._is_done(slots[place]) or _has_failed_for_good(view, slots[place]))
+            for place in places
         )
 
     def _is_complete(self, view: ServiceView, slots: dict[Place, Slot]) -> bool:
@@ -164,7 +167,7 @@ class GlobalJob(JobMode):
     def desired(self, snapshot: Snapshot, service: Service) -> int:
         if is_skipped(snapshot, service):
             return 0
-        slots = last_slots(snapshot, service)
+        slots = slots_of_last_run(snapshot, service)
         done = {place for place, tasks in slots.items() if any(map(self.has_arrived, tasks))}
         wanted = set(self.places(snapshot, service, slots))
         last = last_run(service)
@@ -179,18 +182,22 @@ def place_of(task: Task) -> Place:
     return task.slot or task.node_id
 
 
-def last_slots(snapshot: Snapshot, service: Service) -> dict[Place, tuple[Task, ...]]:
+def slots_of_last_run(snapshot: Snapshot, service: Service) -> dict[Place, tuple[Task, ...]]:
     """The slots of the last run, with their tasks."""
-    return {place_of(tasks[0]): tasks for _, tasks in snapshot.tasks.slots(service.id) if _counts(service, tasks[0])}
+    return {
+        place_of(tasks[0]): tasks
+        for _, tasks in snapshot.tasks.slots(service.id)
+        if _belongs_to_last_run(service, tasks[0])
+    }
 
 
-def _counts(service: Service, task: Task) -> bool:
+def _belongs_to_last_run(service: Service, task: Task) -> bool:
     """Whether the task belongs to the last run and to a slot that still exists after scaling down."""
     last = last_run(service)
     return last is not None and task.run == last.number and task.slot <= (replicas_of(service.spec) or 0)
 
 
-def _is_abandoned(state: ServiceState, slot: Slot) -> bool:
+def _has_failed_for_good(state: ServiceState, slot: Slot) -> bool:
     """Whether the slot's task ended or was lost, and the restart policy allows no restart."""
     if not slot.current:
         return False
@@ -199,5 +206,5 @@ def _is_abandoned(state: ServiceState, slot: Slot) -> bool:
     return restart_at(slot.newest, slot.tasks, state.policy_of(slot.newest)) is None
 
 
-def _stopped(slots: Iterable[Slot], *, also_ended: bool = False) -> list[Change]:
+def _stop_tasks(slots: Iterable[Slot], *, also_ended: bool = False) -> list[Change]:
     return [stop(task) for slot in slots for task in slot.current if also_ended or not is_ended(task)]

@@ -52,7 +52,7 @@ class Replicated(Mode):
 
 def _scale_down(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], surplus: int) -> Arrangement:
     """Stops the tasks of `surplus` slots. An ordered service stops one slot at a time."""
-    victims = victims_first(view, [*claimed, *view.slots(view.idle)])
+    victims = scale_down_order(view, [*claimed, *view.slots(view.idle)])
     if view.service.spec.ordered or _slots_have_data(view):
         victims.sort(key=lambda slot: -slot.current[0].slot)
     victims = victims[:surplus]
@@ -75,7 +75,7 @@ def _slots_have_data(view: ServiceView) -> bool:
 def _scale_up(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], lacking: int) -> Arrangement:
     """Creates tasks for `lacking` more slots, with the lowest free numbers. A slot whose old task is stopping waits."""
     stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in slots if slot.current}
-    if not _keeps_its_numbers(view):
+    if not _reuses_slot_numbers(view):
         busy |= {slot.key for slot in slots if slot.leaving and not _may_leave_data(view, slot)}
     awake = filterfalse(view.idle.__contains__, count(view.first_awake))
     missing = islice(filterfalse(busy.__contains__, awake), lacking)
@@ -85,7 +85,7 @@ def _scale_up(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], lac
     return Arrangement(created, claimed)
 
 
-def _keeps_its_numbers(view: ServiceView) -> bool:
+def _reuses_slot_numbers(view: ServiceView) -> bool:
     """Whether a new task waits for a slot whose task is stopping, instead of taking a higher number."""
     runs_once = view.runs_once or any(is_singleton(each.spec) for each in view.sidecars)
     return view.service.spec.ordered or runs_once or keeps_data(view.whole_spec)
@@ -101,7 +101,7 @@ def _next_in_order(missing: Iterator[int], claimed: Sequence[Slot]) -> Iterator[
             yield number
 
 
-def victims_first(view: ServiceView, claimed: Sequence[Slot]) -> list[Slot]:
+def scale_down_order(view: ServiceView, claimed: Sequence[Slot]) -> list[Slot]:
     """The slots in the order in which scaling down stops them."""
 
     def most_crowded_first(slots: Sequence[Slot]) -> list[Slot]:
@@ -111,15 +111,15 @@ def victims_first(view: ServiceView, claimed: Sequence[Slot]) -> list[Slot]:
     running: list[Slot] = []
     others: list[Slot] = []
     for slot in sorted(claimed, key=lambda slot: slot.key):
-        (running if _runs(slot) else others).append(slot)
+        (running if _has_healthy_task(slot) else others).append(slot)
     if others:
-        others = sorted(filterfalse(_runs, most_crowded_first(running + others)), key=_progress)
+        others = sorted(filterfalse(_has_healthy_task, most_crowded_first(running + others)), key=_furthest_task_state)
     return others + most_crowded_first(running)
 
 
-def _runs(slot: Slot) -> bool:
+def _has_healthy_task(slot: Slot) -> bool:
     return any(is_healthy(task) for task in slot.current)
 
 
-def _progress(slot: Slot) -> int:
+def _furthest_task_state(slot: Slot) -> int:
     return max(0 if is_ended(task) else int(task.status.state) for task in slot.current)

@@ -23,7 +23,9 @@ class Stopped(Mode):
         return 0
 
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        return Arrangement([stop(task) for slot in slots for task in slot.current], [], starts_at(view.service))
+        return Arrangement(
+            [stop(task) for slot in slots for task in slot.current], [], restore_stop_expires_at(view.service)
+        )
 
 
 def shorten_grace(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
@@ -38,7 +40,7 @@ def shorten_grace(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
     return list(map(Update, tasks))
 
 
-def starts_at(service: Service) -> float | None:
+def restore_stop_expires_at(service: Service) -> float | None:
     """The wall-clock time at which a service that a restore has stopped starts again, unless the restore renews its
     lease.
 

@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.core.queries.pods import listed_sidecars, sidecar_task
-from orchestrator.core.queries.restarts import exited_by_itself, failures_up_to, restart_at
+from orchestrator.core.queries.restarts import exited_by_itself, failures_in_a_row, restart_at
 from orchestrator.core.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of, earliest
 from orchestrator.core.store.states import is_ended, is_healthy, is_live, is_wanted
 from orchestrator.core.store.task_table import slot_key
@@ -39,7 +39,7 @@ def reconcile_sidecar(view: ServiceView, main: Service) -> Decision:
         partner_id = task.partner_id or task.status.partner_id
         if partner_id in alone and alone[partner_id].node_id == task.node_id:  # a node may report any partner
             partner = alone.pop(partner_id)
-            decisions.append(_follow(view, task, partner) if task.partner_id else _adopt(task, partner))
+            decisions.append(_follow_partner(view, task, partner) if task.partner_id else _adopt(task, partner))
         elif not partner_id and is_live(task) and task.status.state >= TASK_STATE_STARTING and task.node_id in nodes:
             unreported.add(task.node_id)
         else:
@@ -48,7 +48,7 @@ def reconcile_sidecar(view: ServiceView, main: Service) -> Decision:
     for partner in alone.values():
         listed = listed_sidecars(view.snapshot, partner).get(view.service.id)
         if listed is not None or not (view.service.waiting or partner.node_id in unreported):
-            changes.append(_beside(view, partner, (listed or view.revision).id))
+            changes.append(_create_sidecar_task(view, partner, (listed or view.revision).id))
     return Decision(tuple(changes), earliest([decision.wake_at for decision in decisions]))
 
 
@@ -65,21 +65,21 @@ def _adopt(task: Task, partner: Task) -> Decision:
     return Decision((Update(adopted),))
 
 
-def _follow(view: ServiceView, task: Task, partner: Task) -> Decision:
+def _follow_partner(view: ServiceView, task: Task, partner: Task) -> Decision:
     revision_id = task.revision_id
     if (listed := listed_sidecars(view.snapshot, partner).get(task.service_id)) is not None:
         revision_id = listed.id
     elif view.is_dirty(task) and not is_healthy(task) and not view.service.waiting:
         revision_id = view.revision.id  # its pod does without it, so no update of the pod replaces it
-    must_stop = view.node_condition(task) is NodeCondition.DATA_MOVING or view.has_old_label(task)
+    must_stop = view.node_condition(task) is NodeCondition.DATA_MOVING or view.has_old_singleton_label(task)
     if revision_id != task.revision_id or (is_live(task) and must_stop):
-        return Decision((stop(task), _beside(view, partner, revision_id)))
+        return Decision((stop(task), _create_sidecar_task(view, partner, revision_id)))
     if is_ended(task):
         at = _restart_at(view.snapshot, task)
         if at is None or at > view.now:
             return Decision((), at)
-        failures = failures_up_to(task) if exited_by_itself(task) else 0
-        return Decision((stop(task), _beside(view, partner, revision_id, failures)))
+        failures = failures_in_a_row(task) if exited_by_itself(task) else 0
+        return Decision((stop(task), _create_sidecar_task(view, partner, revision_id, failures)))
     if task.desired_state < partner.desired_state:
         return Decision((SetDesiredState(task.id, TASK_STATE_RUNNING),))
     return Decision()
@@ -90,7 +90,7 @@ def _restart_at(snapshot: Snapshot, task: Task) -> float | None:
     return restart_at(task, snapshot.tasks.in_slot(task.service_id, slot_key(task)), revision.spec.task.restart)
 
 
-def _beside(view: ServiceView, partner: Task, revision_id: str, failures: int = 0) -> Change:
+def _create_sidecar_task(view: ServiceView, partner: Task, revision_id: str, failures: int = 0) -> Change:
     key = slot_key(partner)
     is_first = partner.opens_slot and sidecar_task(view.snapshot, view.service.id, partner) is None
     created = view.new_task(
@@ -102,19 +102,19 @@ def _beside(view: ServiceView, partner: Task, revision_id: str, failures: int = 
     return created
 
 
-def update_lists(state: ServiceState, slots: list[Slot]) -> Iterator[Change]:
+def update_sidecar_lists(state: ServiceState, slots: list[Slot]) -> Iterator[Change]:
     """Corrects `Task.sidecars` of a service's tasks. It becomes empty if the service has no pod any more."""
     for slot in slots:
         for task in slot.current:
             if not task.sidecars and not state.sidecars:
                 continue
-            if is_live(task) and (wanted := list(_needed(state, task))) != list(task.sidecars):
+            if is_live(task) and (wanted := list(_required_sidecar_revisions(state, task))) != list(task.sidecars):
                 changed = copy_of(task)
                 changed.sidecars[:] = wanted
                 yield Update(changed)
 
 
-def _needed(state: ServiceState, partner: Task) -> Iterator[str]:
+def _required_sidecar_revisions(state: ServiceState, partner: Task) -> Iterator[str]:
     listed = listed_sidecars(state.snapshot, partner)
     for sidecar in state.sidecars:
         task = sidecar_task(state.snapshot, sidecar.id, partner)

@@ -12,13 +12,13 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot
-from orchestrator.core.queries.update_status import IN_PROGRESS, complete, is_paused, set_status
-from orchestrator.core.services.failure_actions import after_failure, paused
+from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, mark_completed, set_status
+from orchestrator.core.services.failure_actions import apply_failure_action, with_update_paused
 from orchestrator.core.services.verdicts import failed_task
 from orchestrator.core.store import Change, Update, copy_of
 
 
-def update_statuses(state: ServiceState, slots: list[Slot]) -> Iterator[Change]:
+def update_sidecar_statuses(state: ServiceState, slots: list[Slot]) -> Iterator[Change]:
     """Keeps the update statuses of a pod's sidecars in step with the update of its main service.
 
     Also resumes the main service's paused update if a user has changed a sidecar since."""
@@ -35,7 +35,7 @@ def update_statuses(state: ServiceState, slots: list[Slot]) -> Iterator[Change]:
         own, pod, changed = sidecar.update_status.state, main.update_status.state, copy_of(sidecar)
         if own in IN_PROGRESS:
             if sidecar.id not in old and pod not in IN_PROGRESS:
-                complete(changed, state.now)
+                mark_completed(changed, state.now)
         elif own == types.UPDATE_STATE_ROLLBACK_PAUSED and pod in IN_PROGRESS:
             cause = sidecar.update_status.cause
             set_status(changed, types.UPDATE_STATE_ROLLBACK_STARTED, state.now, cause=cause)
@@ -50,7 +50,7 @@ def _has_changed_since(state: ServiceState, sidecar: Service) -> bool:
     return is_newer or sidecar.update_status.state in IN_PROGRESS
 
 
-def failed_in_pod(state: ServiceState, service: Service, slot: Slot) -> Task | None:
+def failed_task_in_pod(state: ServiceState, service: Service, slot: Slot) -> Task | None:
     """A failed new task of the slot, or a failed sidecar of one. `service` has the status of the update."""
     if not state.sidecars:
         return failed_task(service, slot.tasks, state.now)
@@ -76,14 +76,17 @@ def after_pod_failure(state: ServiceView, main: Service, reason: str, *, has_old
     snapshot, now, ids = state.snapshot, state.now, state.new_id
     sidecars = [each for each in state.sidecars if each.update_status.state in IN_PROGRESS and not each.waiting]
     if not sidecars:
-        return [after_failure(snapshot, main, reason, now, ids=ids, has_old_spec=has_old_spec)]
-    changed = [after_failure(snapshot, each, reason, now, ids=ids, has_old_spec=True) for each in sidecars]
+        return [apply_failure_action(snapshot, main, reason, now, ids=ids, has_old_spec=has_old_spec)]
+    changed = [apply_failure_action(snapshot, each, reason, now, ids=ids, has_old_spec=True) for each in sidecars]
     if has_old_spec or main.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
-        changed.append(after_failure(snapshot, main, reason, now, ids=ids, has_old_spec=has_old_spec))
+        changed.append(apply_failure_action(snapshot, main, reason, now, ids=ids, has_old_spec=has_old_spec))
     else:
         changed.append(copy_of(main))  # it keeps its spec, and a new update replaces the pods with the failed sidecars
         set_status(changed[-1], types.UPDATE_STATE_UPDATING, now)
     if (stuck := next(filter(is_paused, changed), None)) is None:
         return changed
     pairs = zip((*sidecars, main), changed, strict=True)
-    return [new if is_paused(new) else paused(snapshot, old, stuck.update_status.reason, now) for old, new in pairs]
+    return [
+        new if is_paused(new) else with_update_paused(snapshot, old, stuck.update_status.reason, now)
+        for old, new in pairs
+    ]

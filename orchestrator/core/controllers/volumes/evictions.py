@@ -26,21 +26,27 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.volumes.ranking import best_target
-from orchestrator.core.queries.node_filters import whole_demand
-from orchestrator.core.queries.pods import pod_of_task
+from orchestrator.core.queries.node_filters import full_demand
+from orchestrator.core.queries.pods import pod_revision_of
 from orchestrator.core.scheduler.empty_volumes import has_room
 from orchestrator.core.store import Change, ObjectChange, Snapshot, kinds
 from orchestrator.core.store.faults import Faults
-from orchestrator.core.store.states import holds_place, is_live, is_wanted
+from orchestrator.core.store.states import holds_node_resources, is_live, is_wanted
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import has_unknown_backups
 from orchestrator.core.volumes.copies import demand_on
-from orchestrator.core.volumes.departures import MEANT_TO_STAY, drained_groups, is_dispensable, move_of, names_on
+from orchestrator.core.volumes.departures import (
+    MEANT_TO_STAY,
+    drained_groups,
+    is_dispensable,
+    moving_volume,
+    volume_names_on,
+)
 from orchestrator.core.volumes.directories import directories_of
 from orchestrator.core.volumes.groups import Group, groups_of
-from orchestrator.core.volumes.homes import report_of, written
+from orchestrator.core.volumes.homes import create_or_update, report_of
 from orchestrator.core.volumes.locations import locate
-from orchestrator.core.volumes.moves import sent_to
+from orchestrator.core.volumes.moves import begin_group_move
 from orchestrator.core.volumes.room import Rooms, needs_of
 from orchestrator.core.volumes.slots import has_no_files, is_unused
 from orchestrator.core.volumes.targets import Targets
@@ -50,7 +56,7 @@ MAX_IDLE_MOVES = 8  # groups that leave one node at a time, if no task needs the
 STEP = "the controller of drains"
 
 
-def concerns_moves(change: ObjectChange, *, is_blocked: bool) -> bool:
+def may_affect_volume_moves(change: ObjectChange, *, is_blocked: bool) -> bool:
     """Whether a change in the store may begin or end the move of a volume.
 
     `is_blocked` says that in the last round, a volume should have moved and could not."""
@@ -60,17 +66,17 @@ def concerns_moves(change: ObjectChange, *, is_blocked: bool) -> bool:
             return True
         return is_blocked and isinstance(old, Task) and _use_of_node(old) != _use_of_node(new)
     if isinstance(old, Node) and isinstance(new, Node):
-        return is_blocked and _offer(old) != _offer(new)
+        return is_blocked and _node_capacity(old) != _node_capacity(new)
     if change.kind is kinds.SERVICE:
         return is_blocked or (isinstance(old, Service) and _constraints(old) != _constraints(new))
     return is_blocked and change.kind is kinds.CLUSTER
 
 
 def _use_of_node(obj: object) -> tuple[bool, bool]:
-    return (is_wanted(obj), holds_place(obj)) if isinstance(obj, Task) else (False, False)
+    return (is_wanted(obj), holds_node_resources(obj)) if isinstance(obj, Task) else (False, False)
 
 
-def _offer(node: Node) -> tuple[object, ...]:
+def _node_capacity(node: Node) -> tuple[object, ...]:
     return node.description.problems, node.description.resources, node.description.memory_reserve_bytes
 
 
@@ -79,18 +85,21 @@ def _constraints(obj: object) -> list[str]:
     return list(task.placement.constraints) if task.container.mounts else []
 
 
-def is_kept_from_data(snapshot: Snapshot, task: Task) -> bool:
+def may_need_volume_move(snapshot: Snapshot, task: Task) -> bool:
     """Whether a task without a node may need its volumes moved before it can start.
 
     This is a quick check, because a round may have thousands of such tasks."""
-    pod = pod_of_task(snapshot, task) if task.slot and not task.node_id and is_live(task) else None
+    pod = pod_revision_of(snapshot, task) if task.slot and not task.node_id and is_live(task) else None
     if pod is None:
         return False
-    spec, inherited = pod.spec.task, [each.node_id for each in anonymous.of_task(snapshot, task) if each.binds]
+    spec, inherited = (
+        pod.spec.task,
+        [each.node_id for each in anonymous.inherited_by_task(snapshot, task) if each.binds],
+    )
     count = len(volume_mounts(spec)) + len(inherited)
     if count != 1 or any(directories_of(snapshot, task)):
         return count > 0
-    constraints = whole_demand(snapshot, task.service_id, spec).constraints
+    constraints = full_demand(snapshot, task.service_id, spec).constraints
     if not constraints and not snapshot.nodes.drained():
         return False
     location = locate(snapshot, task, spec)
@@ -122,17 +131,17 @@ class Evictions:
             if node.status.state == NODE_STATE_READY:
                 with faults.guard(STEP):
                     self._drain(node)
-        waiting = (task for task in self.snapshot.tasks.unplaced() if is_kept_from_data(self.snapshot, task))
+        waiting = (task for task in self.snapshot.tasks.unplaced() if may_need_volume_move(self.snapshot, task))
         for owner in sorted({(task.service_id, task.slot) for task in waiting if task.slot}):
             with faults.guard(STEP):
                 self._follow(owner)
         for task in sorted(filter(_awaits_data, self.snapshot.tasks.unplaced()), key=lambda each: each.id):
             with faults.guard(STEP):
-                self._find_room(task)
+                self._move_empty_volumes_off_full_node(task)
 
-    def _find_room(self, task: Task) -> None:
+    def _move_empty_volumes_off_full_node(self, task: Task) -> None:
         snapshot, owner = self.snapshot, (task.service_id, task.slot)
-        places = self._places(owner)
+        places = self._volume_names_by_node(owner)
         node = snapshot.nodes.get(min(places, default="")) if len(places) == 1 else None
         if node is None or node.status.state != NODE_STATE_READY:
             return
@@ -145,7 +154,7 @@ class Evictions:
             is_empty = all(
                 is_unused(snapshot, each) or has_no_files(snapshot, node, each.spec.name) for each in volumes
             )
-            if is_resting and is_empty and _is_free(group, owner):
+            if is_resting and is_empty and _may_move_for_slot(group, owner):
                 roomy = filter(Targets(snapshot, self._users, group, self._rooms).suits, snapshot.nodes)
                 self._begin(group, min(roomy, key=lambda each: each.id, default=None))
 
@@ -156,8 +165,8 @@ class Evictions:
         hundreds."""
         left = {used.name for used in node.description.used_volumes if used.left_behind}
         gone = {name for name in left if _has_home_elsewhere(self.snapshot, name, node)}
-        names = [name for name in names_on(self.snapshot, self._users, node) if name not in gone]
-        unused = {name: move_of(self.snapshot, name, node) for name in names if not self._users.mounts(name)}
+        names = [name for name in volume_names_on(self.snapshot, self._users, node) if name not in gone]
+        unused = {name: moving_volume(self.snapshot, name, node) for name in names if not self._users.mounts(name)}
         room = self.max_idle_moves - sum(not report_of(node, each).problem for each in unused.values() if each)
         room = self._drain_volumes(node, [name for name in names if name not in unused], room)
         queue = sorted((name for name, moving in unused.items() if not moving), key=lambda name: (name in left, name))
@@ -172,7 +181,7 @@ class Evictions:
         number."""
         waiting = []
         for group, causes in drained_groups(self.snapshot, self._users, node, names):
-            moves = [move_of(self.snapshot, name, node) for name in group.names]
+            moves = [moving_volume(self.snapshot, name, node) for name in group.names]
             if all(moves):
                 room -= group.is_idle and not any(report_of(node, each).problem for each in moves if each)
             elif any(causes):
@@ -187,9 +196,9 @@ class Evictions:
 
     def _follow(self, owner: Owner) -> None:
         """Brings the volumes of a waiting slot to one node that its constraints allow."""
-        service, places = self.snapshot.services.get(owner[0]), self._places(owner)
+        service, places = self.snapshot.services.get(owner[0]), self._volume_names_by_node(owner)
         bound = {each.data.node_id for each in directories_of(self.snapshot, Task(service_id=owner[0], slot=owner[1]))}
-        nodes = _if_all_ready(self.snapshot, {*places, *bound})
+        nodes = _nodes_if_all_ready(self.snapshot, {*places, *bound})
         if service is None or not nodes:
             return
         constraints = demand_on(self.snapshot, service).constraints
@@ -200,7 +209,7 @@ class Evictions:
         if any(map(self._is_moving, groups)):
             return
         staying = [node for node in nodes if node.id in bound]
-        staying += (group.node for group in groups if not _is_free(group, owner))
+        staying += (group.node for group in groups if not _may_move_for_slot(group, owner))
         self._gather(groups, staying, allowed)
 
     def _needed_groups(self, node: Node, names: Sequence[str]) -> list[Group]:
@@ -208,7 +217,7 @@ class Evictions:
         return [group for group in groups if not is_dispensable(self.snapshot, group)]
 
     def _is_moving(self, group: Group) -> bool:
-        return any(move_of(self.snapshot, name, group.node) for name in group.names)
+        return any(moving_volume(self.snapshot, name, group.node) for name in group.names)
 
     def _gather(self, groups: Sequence[Group], staying: Sequence[Node], allowed: Collection[str]) -> None:
         """Moves the groups of volumes to one node. It prefers an `allowed` node that already has one of them.
@@ -224,7 +233,7 @@ class Evictions:
                 suits = anchor is not None and Targets(self.snapshot, self._users, group, self._rooms).suits(anchor)
                 self._begin(group, anchor if suits else None)
 
-    def _places(self, owner: Owner) -> Mapping[str, Sequence[str]]:
+    def _volume_names_by_node(self, owner: Owner) -> Mapping[str, Sequence[str]]:
         """The names of a slot's volumes, by the node that has them."""
         places: dict[str, list[str]] = {}
         for name in self._users.names_of(*owner):
@@ -240,10 +249,10 @@ class Evictions:
             self.is_blocked = True
             return False
         changes = []
-        for volume in sent_to(snapshot, self._users, group, target.id, self.now, ids=self.new_id):
-            moving = move_of(snapshot, volume.spec.name, group.node)
+        for volume in begin_group_move(snapshot, self._users, group, target.id, self.now, ids=self.new_id):
+            moving = moving_volume(snapshot, volume.spec.name, group.node)
             if moving is None or moving.home.next_node_id != target.id:
-                changes.append(written(snapshot, volume))
+                changes.append(create_or_update(snapshot, volume))
         self._rooms.promise(target, needs_of(snapshot, group.users))
         self.snapshot = snapshot.with_changes(changes)
         self.changes += changes
@@ -259,14 +268,14 @@ def _awaits_data(task: Task) -> bool:
     return bool(task.slot) and task.status.cause == TASK_CAUSE_AWAITS_DATA and is_live(task)
 
 
-def _if_all_ready(snapshot: Snapshot, node_ids: Collection[str]) -> list[Node]:
+def _nodes_if_all_ready(snapshot: Snapshot, node_ids: Collection[str]) -> list[Node]:
     """These nodes in the order of their ids, or none if one of them is not ready."""
     nodes = filter(None, map(snapshot.nodes.get, sorted(node_ids)))
     ready = [node for node in nodes if node.status.state == NODE_STATE_READY]
     return ready if len(ready) == len(node_ids) else []
 
 
-def _is_free(group: Group, owner: Owner) -> bool:
+def _may_move_for_slot(group: Group, owner: Owner) -> bool:
     """Whether the group of volumes may move, and no slot other than `owner` uses it."""
     others = (user for user in group.users if user.owner != owner and user.is_kept and user.node_id)
     return not any(each.cause for each in group.members) and not any(others)

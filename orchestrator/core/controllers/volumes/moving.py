@@ -20,15 +20,15 @@ from swarm.specs.storage.anonymous import belongs_to
 from swarm.specs.storage.volumes import check_volume_spec, has_lost
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Task, Volume, VolumeSpec
 
-from orchestrator.core.controllers.disruption import holding_on
-from orchestrator.core.controllers.volumes.stopping import stop_time, stopping_first
-from orchestrator.core.queries.gaps import gap_ends
+from orchestrator.core.controllers.disruption import slots_blocking_stop
+from orchestrator.core.controllers.volumes.stopping import services_to_stop_first, stop_time
+from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.store import Change, Snapshot
-from orchestrator.core.volumes.copies import can_receive, demands_on, siblings
+from orchestrator.core.volumes.copies import can_receive, demands_on, sibling_volumes
 from orchestrator.core.volumes.groups import groups_of, has_other_files
 from orchestrator.core.volumes.homes import (
-    recent_for,
+    max_recent_copy_age,
     report_of,
     set_primary,
     users_of,
@@ -46,23 +46,31 @@ SILENT_TARGET_TIMEOUT = 15.0  # the same from when the new primary is down becau
 HOLD_CHECK_INTERVAL = 2.0  # seconds; changes of tasks do not trigger a look at the volumes
 
 
-def awaits_target(snapshot: Snapshot, volume: Volume, node: Node, now: float) -> float | None:
+def target_awaited_until(snapshot: Snapshot, volume: Volume, node: Node, now: float) -> float | None:
     """The wall-clock time until which a move waits for a target node that sends no heartbeats. None if it does not
     wait."""
     primary, target = volume.home, snapshot.nodes.get(volume.home.next_node_id)
     if node.description.shutting_down or primary.conflict:
         return None
-    return gap_ends(target, now, SILENT_TARGET_TIMEOUT) if primary.HasField("leaving_since") else gap_ends(target, now)
+    return (
+        silence_deadline(target, now, SILENT_TARGET_TIMEOUT)
+        if primary.HasField("leaving_since")
+        else silence_deadline(target, now)
+    )
 
 
-def give_up_crowded_moves(snapshot: Snapshot) -> list[Change]:
+def cancel_moves_to_full_nodes(snapshot: Snapshot) -> list[Change]:
     """Cancels the moves of volumes that are about to stop their tasks, if the target nodes no longer have room for
     them."""
     due: dict[tuple[str, str], list[str]] = {}
     for volume in snapshot.volumes:
         home = volume.home
         node = snapshot.nodes.get(home.node_id) if home.next_node_id and not stops_tasks(home) else None
-        if node is not None and not _is_emergency(node) and report_of(node, volume).compared_with == home.next_node_id:
+        if (
+            node is not None
+            and not _is_unfit_or_shutting_down(node)
+            and report_of(node, volume).compared_with == home.next_node_id
+        ):
             due.setdefault((node.id, home.next_node_id), []).append(volume.spec.name)
     users, changes = Users(snapshot), list[Change]()
     rooms = Rooms(snapshot, users, only_stopped=True)
@@ -85,34 +93,36 @@ def continue_move(snapshot: Snapshot, volume: Volume, node: Node, now: float, wa
     `node`."""
     primary = volume.home
     target = snapshot.nodes.get(primary.next_node_id)
-    if target is None or _is_pointless(snapshot, volume, node, target):
+    if target is None or _must_cancel_move(snapshot, volume, node, target):
         give_up_move(primary)  # also if the old primary came back before a copy took over
         return None
     primary.for_drain = node.spec.availability == AVAILABILITY_DRAIN
-    _take_labels(volume, node)
+    _copy_reported_labels(volume, node)
     is_empty = primary.HasField("contents_at") and not primary.contents_at.ToNanoseconds() and not primary.filled
-    is_apart = is_empty and any(other.home.node_id != node.id for other in siblings(snapshot, volume))
+    is_apart = is_empty and any(other.home.node_id != node.id for other in sibling_volumes(snapshot, volume))
     if is_apart or is_unused(snapshot, volume):
         # No task has started with it, so there is nothing to send.
         set_primary(snapshot, volume, target.id, now, Timestamp())
         return None
     if not primary.HasField("leaving_since"):
         route = node.id, target.id
-        together = [each for each in siblings(snapshot, volume) if (each.home.node_id, each.home.next_node_id) == route]
+        together = [
+            each for each in sibling_volumes(snapshot, volume) if (each.home.node_id, each.home.next_node_id) == route
+        ]
         if not all(
-            _has_arrived(node, target, each, now) and not _awaits_comparison(node, target, each)
+            _has_recent_copy(node, target, each, now) and not _awaits_comparison(node, target, each)
             for each in (volume, *together)
         ):
             primary.ClearField("stopping_first")
             return None
-        if _is_held(snapshot, node, [volume, *together], now):
+        if _must_keep_serving(snapshot, node, [volume, *together], now):
             primary.ClearField("stopping_first")
             return now + HOLD_CHECK_INTERVAL
         return _stop_tasks(snapshot, volume, node, together, now)
-    return _settle(snapshot, volume, node, target, now=now, waited=waited)
+    return _finish_move(snapshot, volume, node, target, now=now, waited=waited)
 
 
-def _is_pointless(snapshot: Snapshot, volume: Volume, node: Node, target: Node) -> bool:
+def _must_cancel_move(snapshot: Snapshot, volume: Volume, node: Node, target: Node) -> bool:
     """Whether a move must be cancelled: its drain has ended, the volume has a conflict, or the target is unsuitable."""
     if volume.home.conflict or (volume.home.for_drain and node.spec.availability != AVAILABILITY_DRAIN):
         return True
@@ -124,7 +134,7 @@ def _is_allowed(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
     return all(each.allows(node) for demand in demands_on(snapshot, volume) for each in demand.constraints)
 
 
-def _take_labels(volume: Volume, node: Node) -> None:
+def _copy_reported_labels(volume: Volume, node: Node) -> None:
     """Copies the labels that the node reports into a declaration without labels.
 
     Only its node knows the labels of an idle volume, and they must not get lost in a move."""
@@ -136,21 +146,21 @@ def _take_labels(volume: Volume, node: Node) -> None:
             volume.spec.labels.update(labels)
 
 
-def _is_held(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: float) -> bool:
+def _must_keep_serving(snapshot: Snapshot, node: Node, volumes: Sequence[Volume], now: float) -> bool:
     """Whether the tasks of these volumes must keep serving for now, because other slots are out of service.
 
     This applies in a drain, when constraints exclude the node, and to members of a quorum. Other moves do not wait."""
     is_drain = node.spec.availability == AVAILABILITY_DRAIN
     is_evicted = is_drain or not all(_is_allowed(snapshot, volume, node) for volume in volumes)
     return any(
-        holding_on(snapshot, task, now, alone=not is_drain)
+        slots_blocking_stop(snapshot, task, now, alone=not is_drain)
         for volume in volumes
-        for task in _tasks_with(snapshot, volume, node.id)
+        for task in _tasks_using_volume(snapshot, volume, node.id)
         if is_evicted or forms_quorum(snapshot, snapshot.services[task.service_id])
     )
 
 
-def _tasks_with(snapshot: Snapshot, volume: Volume, node_id: str) -> Iterator[Task]:
+def _tasks_using_volume(snapshot: Snapshot, volume: Volume, node_id: str) -> Iterator[Task]:
     """The tasks of the node whose slots use the volume."""
     users = {service.id: service.spec for service in users_of(snapshot, volume)}
     for task in snapshot.tasks.on_node(node_id):
@@ -164,7 +174,9 @@ def _stop_tasks(snapshot: Snapshot, volume: Volume, node: Node, together: Sequen
 
     Services with long grace periods stop first. `leaving_since` is set when the remaining ones can stop together."""
     primary = volume.home
-    primary.stopping_first[:] = [] if _is_emergency(node) else stopping_first(snapshot, [volume, *together])
+    primary.stopping_first[:] = (
+        [] if _is_unfit_or_shutting_down(node) else services_to_stop_first(snapshot, [volume, *together])
+    )
     if primary.stopping_first:
         return now + HOLD_CHECK_INTERVAL
     primary.leaving_since.CopyFrom(timestamp(now))
@@ -184,7 +196,9 @@ def may_keep_lease(snapshot: Snapshot, volume: Volume, node: Node | None, waited
     return is_moving and volume.spec.copies.HasField("failover") and waited < stop_time(snapshot, volume)
 
 
-def _settle(snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now: float, waited: float) -> float | None:
+def _finish_move(
+    snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now: float, waited: float
+) -> float | None:
     """Finishes a move whose tasks were marked for shutdown, once the target has a complete copy.
 
     Cancels the move if its timeout expires first. Returns when to decide again."""
@@ -201,9 +215,9 @@ def _settle(snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now
     return now + (HOLD_CHECK_INTERVAL if primary.keeps_lease else timeout - waited)
 
 
-def _has_arrived(node: Node, target: Node, volume: Volume, now: float) -> bool:
+def _has_recent_copy(node: Node, target: Node, volume: Volume, now: float) -> bool:
     """Whether the target has a recent copy, so that little is left to send."""
-    held, recent = report_of(target, volume), recent_for(volume)
+    held, recent = report_of(target, volume), max_recent_copy_age(volume)
     is_recent = held.generation == volume.home.generation and seconds_of(held.contents_at) > now - recent
     own = report_of(node, volume)
     return (is_recent or own.sent_ahead_to == target.id) and not own.problem
@@ -211,8 +225,8 @@ def _has_arrived(node: Node, target: Node, volume: Volume, now: float) -> bool:
 
 def _awaits_comparison(node: Node, target: Node, volume: Volume) -> bool:
     """Whether the tasks must keep running on `node`, until it has compared the target's copy with the volume."""
-    return not _is_emergency(node) and report_of(node, volume).compared_with != target.id
+    return not _is_unfit_or_shutting_down(node) and report_of(node, volume).compared_with != target.id
 
 
-def _is_emergency(node: Node) -> bool:
+def _is_unfit_or_shutting_down(node: Node) -> bool:
     return node.status.HasField("unfit") or node.description.shutting_down

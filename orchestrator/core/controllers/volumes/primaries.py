@@ -22,34 +22,34 @@ from swarm.specs.storage.volumes import has_contents, has_lost, has_primary
 from swarm.v1.types_pb2 import TASK_STATE_PENDING, Node, Volume, VolumeCopy
 
 from orchestrator.core.controllers.leases import Stopwatch
-from orchestrator.core.controllers.losses import doubt_ends
-from orchestrator.core.controllers.volumes.evictions import MAX_IDLE_MOVES, Evictions, is_kept_from_data
+from orchestrator.core.controllers.losses import replacements_paused_until
+from orchestrator.core.controllers.volumes.evictions import MAX_IDLE_MOVES, Evictions, may_need_volume_move
 from orchestrator.core.controllers.volumes.moving import (
     FINAL_SYNC_TIMEOUT,
-    awaits_target,
+    cancel_moves_to_full_nodes,
     continue_move,
-    give_up_crowded_moves,
     may_keep_lease,
+    target_awaited_until,
 )
-from orchestrator.core.queries.gaps import gap_ends
+from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.store import Change, Decision, Snapshot, Update, copy_of, earliest, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.core.volumes.contents import (
     awaited_node,
     conflict_on,
     has_unknown_backups,
-    not_given,
+    nodes_never_given_volume,
 )
 from orchestrator.core.volumes.copies import Demands, choose_copies
-from orchestrator.core.volumes.failover import LossClock, leave_unfit, replace_lost
+from orchestrator.core.volumes.failover import LossClock, replace_lost_primary, replace_unfit_primary
 from orchestrator.core.volumes.first_home import first_primary
-from orchestrator.core.volumes.given_volumes import before_roles_end
+from orchestrator.core.volumes.given_volumes import record_volumes_of_former_holders
 from orchestrator.core.volumes.homes import (
     is_lost,
     set_primary,
 )
 from orchestrator.core.volumes.moved_caches import release_lost_cache
-from orchestrator.core.volumes.moves import end_namesake
+from orchestrator.core.volumes.moves import finish_namesake_move
 from orchestrator.core.volumes.patterns import apply_patterns
 from orchestrator.core.volumes.sets import copy_sets
 
@@ -82,7 +82,7 @@ class VolumePrimaries:
             declared = apply_patterns(snapshot, new_id)
             snapshot, changes = snapshot.with_changes(declared) if declared else snapshot, declared
         with faults.guard(VOLUMES_STEP):
-            if crowded := give_up_crowded_moves(snapshot):
+            if crowded := cancel_moves_to_full_nodes(snapshot):
                 snapshot, changes = snapshot.with_changes(crowded), [*changes, *crowded]
         wakes: list[float | None] = []
         demands = Demands()
@@ -92,7 +92,7 @@ class VolumePrimaries:
             sets = copy_sets(snapshot)
         for volume in volumes:
             with faults.guard(VOLUMES_STEP, kinds.VOLUME, volume.id):
-                is_skipped = volume.spec.name in self.at_rest and _has_no_plans(volume)
+                is_skipped = volume.spec.name in self.at_rest and _needs_no_decision(volume)
                 if is_skipped or not has_primary(volume) or has_unknown_backups(snapshot, volume):
                     continue
                 if released := release_lost_cache(snapshot, volume):
@@ -108,31 +108,35 @@ class VolumePrimaries:
                 if changed != volume:
                     snapshot = snapshot.with_changes([Update(changed)])  # the volume's siblings follow it
                     changes.append(Update(changed))
-                elif volume.HasField("namesake") and (ended := end_namesake(snapshot, volume)):
+                elif volume.HasField("namesake") and (ended := finish_namesake_move(snapshot, volume)):
                     snapshot = snapshot.with_changes(ended)
                     changes += ended
                 elif (
-                    _has_no_plans(volume)
+                    _needs_no_decision(volume)
                     and not is_lost(snapshot, volume)
-                    and not not_given(snapshot, volume.spec.name)
+                    and not nodes_never_given_volume(snapshot, volume.spec.name)
                 ):
                     self.at_rest.add(volume.spec.name)
-        changes += self._evict(snapshot, now, faults, new_id)
+        changes += self._begin_automatic_moves(snapshot, now, faults, new_id)
         with faults.guard(VOLUMES_STEP):
-            changes += before_roles_end(before, changes)
+            changes += record_volumes_of_former_holders(before, changes)
         return Decision(tuple(changes), earliest(wakes))
 
-    def meet_new_tasks(self, snapshot: Snapshot, now: float, faults: Faults, new_id: Callable[[], str]) -> list[Change]:
+    def begin_moves_for_new_tasks(
+        self, snapshot: Snapshot, now: float, faults: Faults, new_id: Callable[[], str]
+    ) -> list[Change]:
         """Begins the moves of volumes that new tasks need.
 
         This runs before the scheduler, which would otherwise advise users to start the tasks without their data."""
         with faults.guard(VOLUMES_STEP):
             new = (task for task in snapshot.tasks.unplaced() if task.status.state < TASK_STATE_PENDING)
-            if any(is_kept_from_data(snapshot, task) for task in new) and awaited_node(snapshot) is None:
-                return self._evict(snapshot, now, faults, new_id)
+            if any(may_need_volume_move(snapshot, task) for task in new) and awaited_node(snapshot) is None:
+                return self._begin_automatic_moves(snapshot, now, faults, new_id)
         return []
 
-    def _evict(self, snapshot: Snapshot, now: float, faults: Faults, new_id: Callable[[], str]) -> list[Change]:
+    def _begin_automatic_moves(
+        self, snapshot: Snapshot, now: float, faults: Faults, new_id: Callable[[], str]
+    ) -> list[Change]:
         evictions = Evictions(snapshot, now, new_id, self.max_idle_moves)
         evictions.decide(faults)
         self.is_blocked = evictions.is_blocked
@@ -145,7 +149,7 @@ class VolumePrimaries:
         return self._leaving.elapsed(volume.id, state if primary.HasField("leaving_since") else None, steady)
 
 
-def _has_no_plans(volume: Volume) -> bool:
+def _needs_no_decision(volume: Volume) -> bool:
     """Whether the volume only has a primary node: no copies, backups or move, and nothing that awaits a decision."""
     home = volume.home
     is_changing = home.next_node_id or home.promoted_node_id or home.conflict or home.HasField("leaving_since")
@@ -169,15 +173,15 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
         primary.keeps_lease, waited = False, 0.0  # the wait for the lease begins when this is committed
     if not primary.next_node_id:
         primary.ClearField("stopping_first")
-    clock = LossClock(now, waited, partial(doubt_ends, snapshot, now))
+    clock = LossClock(now, waited, partial(replacements_paused_until, snapshot, now))
     if node is None or has_lost(node, volume):
         if node is not None and is_out_of_service(node) and not primary.promoted_node_id:
-            return leave_unfit(snapshot, volume, node, clock)
-        return _pause_move(snapshot, volume, node, clock)
+            return replace_unfit_primary(snapshot, volume, node, clock)
+        return _handle_lost_primary(snapshot, volume, node, clock)
     conflict = conflict_on(snapshot, volume.spec.name, node)
     primary.conflict = conflict is not None
     if primary.conflict and primary.promoted_node_id:
-        return replace_lost(snapshot, volume, node, clock)
+        return replace_lost_primary(snapshot, volume, node, clock)
     primary.promoted_node_id, primary.promoted_own, primary.promoted_empty = "", False, False
     primary.filled |= has_contents(node, volume)  # a report that was cut may lack them
     if conflict is not None and conflict.may_be_late_report and waited < FINAL_SYNC_TIMEOUT:
@@ -185,16 +189,16 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
         return now + FINAL_SYNC_TIMEOUT - waited if primary.HasField("leaving_since") else None
     if primary.HasField("leaving_since") and seconds_of(primary.leaving_since) < seconds_of(node.status.since) <= now:
         primary.ClearField("leaving_since")  # the node was down since then, so a move must become ready again
-    return awaits_target(snapshot, volume, node, now) or continue_move(snapshot, volume, node, now, waited)
+    return target_awaited_until(snapshot, volume, node, now) or continue_move(snapshot, volume, node, now, waited)
 
 
-def _pause_move(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:
-    """Handles the loss of a volume's primary node (`replace_lost`), and returns when to decide again.
+def _handle_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:
+    """Handles the loss of a volume's primary node (`replace_lost_primary`), and returns when to decide again.
 
     A move in progress survives a short outage of that node, unless a copy takes over meanwhile."""
     primary, source, target = volume.home, volume.home.node_id, volume.home.next_node_id
-    ends = gap_ends(node, clock.now) if target and not primary.promoted_node_id else None
-    wake_at = replace_lost(snapshot, volume, node, clock)
+    ends = silence_deadline(node, clock.now) if target and not primary.promoted_node_id else None
+    wake_at = replace_lost_primary(snapshot, volume, node, clock)
     if ends and volume.home.node_id == source:
         volume.home.next_node_id = target
     return earliest([wake_at, ends])

@@ -20,14 +20,17 @@ def best_target(snapshot: Snapshot, users: Users, group: Group, rooms: Rooms) ->
     It prefers the node with the other volumes of these tasks, then one apart from the other members of their quorum and
     their other replicas, then the one with the newest copy, and then the one with the fewest volumes."""
     targets, leaving = Targets(snapshot, users, group, rooms), [(user.service.id, user.slot) for user in group.users]
-    if not (able := list(targets.able())):
+    if not (able := list(targets.eligible_nodes())):
         return None
     rankings = [ranking_for_move(snapshot, service, leaving) for service in group.services]
     copies = [copy.node.id for volume in targets.volumes for copy in copies_of(snapshot, volume)]
     chosen = {copy.node_id for volume in targets.volumes for copy in volume.copies}
     in_set = (other for volume in targets.volumes for other in others_in_set(snapshot, volume))
     of_set = [demand for other in in_set for demand in demands_on(snapshot, other)]
-    arriving, beside = Counter(each.home.next_node_id for each in snapshot.volumes), _beside(snapshot, users, group)
+    arriving, beside = (
+        Counter(each.home.next_node_id for each in snapshot.volumes),
+        _nodes_with_slot_volumes(snapshot, users, group),
+    )
 
     def rank(node: Node) -> tuple[bool, list[int], int, bool, bool, int, str]:
         held = max(len(node.description.used_volumes), len(snapshot.volumes.with_primary(node.id)))
@@ -44,7 +47,7 @@ def best_target(snapshot: Snapshot, users: Users, group: Group, rooms: Rooms) ->
     return next(filter(targets.suits, sorted(able, key=rank)), None)
 
 
-def _beside(snapshot: Snapshot, users: Users, group: Group) -> set[str]:
+def _nodes_with_slot_volumes(snapshot: Snapshot, users: Users, group: Group) -> set[str]:
     """The nodes where the volumes of the group's slots are, or will be."""
     found = set()
     for user in group.users:

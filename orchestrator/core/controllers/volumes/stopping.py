@@ -17,14 +17,14 @@ from orchestrator.core.volumes.homes import volumes_with_primary
 CLEAN_UP = 10.0  # seconds that a stop may take beyond its grace periods
 
 
-def stopping_first(snapshot: Snapshot, volumes: Sequence[Volume]) -> list[str]:
+def services_to_stop_first(snapshot: Snapshot, volumes: Sequence[Volume]) -> list[str]:
     """The ids of the services that must stop ahead of the others, because their grace periods are longer.
 
     Empty if all remaining tasks can stop together. `volumes` must be moving together, from the same node."""
     turns: dict[str, float] = {}
-    for task in _users(snapshot, volumes):
+    for task in _tasks_using_volumes(snapshot, volumes):
         if not task.partner_id:  # a sidecar stops with its pod
-            grace = 0.0 if _is_needed(snapshot, task) else _grace_of(snapshot, task)
+            grace = 0.0 if _may_be_needed_by_others(snapshot, task) else _grace_of(snapshot, task)
             turns[task.service_id] = max(turns.get(task.service_id, DEFAULT_GRACE_PERIOD), grace)
     if len(set(turns.values())) < 2:
         return []
@@ -34,10 +34,12 @@ def stopping_first(snapshot: Snapshot, volumes: Sequence[Volume]) -> list[str]:
 
 def stop_time(snapshot: Snapshot, volume: Volume) -> float:
     """The seconds in which the volume's remaining tasks stop. Connections and processes each get the grace period."""
-    return CLEAN_UP + 2 * max((_grace_of(snapshot, task) for task in _users(snapshot, [volume])), default=0.0)
+    return CLEAN_UP + 2 * max(
+        (_grace_of(snapshot, task) for task in _tasks_using_volumes(snapshot, [volume])), default=0.0
+    )
 
 
-def _users(snapshot: Snapshot, volumes: Sequence[Volume]) -> Iterator[Task]:
+def _tasks_using_volumes(snapshot: Snapshot, volumes: Sequence[Volume]) -> Iterator[Task]:
     """The tasks that may use one of the volumes now."""
     ids = {volume.id for volume in volumes}
     for task in snapshot.tasks.on_node(volumes[0].home.node_id):
@@ -48,7 +50,7 @@ def _users(snapshot: Snapshot, volumes: Sequence[Volume]) -> Iterator[Task]:
                 yield task
 
 
-def _is_needed(snapshot: Snapshot, task: Task) -> bool:
+def _may_be_needed_by_others(snapshot: Snapshot, task: Task) -> bool:
     """Whether other services may need the task while they stop: it accepts connections, and may be a database."""
     service = snapshot.services.get(task.service_id)
     return service is not None and bool(task.status.open_ports) and may_convert_data(snapshot, service)

@@ -55,7 +55,7 @@ class FailoverNodes:
                 self._records[service_id] = new
             key = wire.other_key(FailoverImages, service_id)
             for node_id in old.receivers - new.receivers:
-                sent.setdefault(node_id, {})[key] = wire.removed(key)
+                sent.setdefault(node_id, {})[key] = wire.removal_fragment(key)
             for node_id in new.receivers - old.receivers if new.fragment == old.fragment else new.receivers:
                 sent.setdefault(node_id, {})[key] = new.fragment
         return sent
@@ -102,5 +102,5 @@ def _record_of(snapshot: Snapshot, service: Service | None) -> _Record:
         pod=frozenset(each.id for each in pod_services(snapshot, service)),
         copy_nodes=frozenset(node_ids),
         receivers=frozenset(able_nodes(snapshot, service, node_ids)),
-        fragment=wire.changed_other(message, memory_only=True),
+        fragment=wire.other_fragment(message, memory_only=True),
     )

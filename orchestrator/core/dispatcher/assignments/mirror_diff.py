@@ -34,7 +34,7 @@ class MirrorDiff:
             return None
         return {*self.nodes, *self._network_parts, *(reader.node_id for reader in self.readers)}
 
-    def programming(self) -> set[str] | None:
+    def nodes_that_must_acknowledge(self) -> set[str] | None:
         """The nodes whose endpoint table or proxy may change, and which must acknowledge `index`. None means all nodes.
 
         Of a large service, a node may hold only a sample of endpoints, which only the manager with its session knows.

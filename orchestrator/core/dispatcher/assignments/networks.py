@@ -42,7 +42,7 @@ class GroupChange:
     withdraws: bool = False  # an endpoint ceased to serve
 
 
-class Contents:
+class NetworkContents:
     """The serialized services and endpoints of each network. `take` ends a batch of changes."""
 
     def __init__(self) -> None:
@@ -61,14 +61,14 @@ class Contents:
 
     def put_service(self, network_id: str, service_id: str, service: dispatcher.ServiceEndpoint | None) -> None:
         """Adds or replaces a service on a network. None removes the service."""
-        fragment = wire.changed(dispatcher.AssignedObject(service=service)) if service is not None else None
+        fragment = wire.change_fragment(dispatcher.AssignedObject(service=service)) if service is not None else None
         self._share(network_id, wire.service_key(network_id, service_id), fragment)
 
     def put_endpoint(self, endpoint: dispatcher.Endpoint, node_id: str, *, named: bool) -> None:
         """Adds or replaces an endpoint. `named` says that it has another hostname than its task's name."""
         network_id = endpoint.network_id
         key = wire.endpoint_key(network_id, endpoint.task_id)
-        group, change = self._put(network_id, endpoint.service_id, key, node_id, wire.changed_endpoint(endpoint))
+        group, change = self._put(network_id, endpoint.service_id, key, node_id, wire.endpoint_fragment(endpoint))
         group.on_node.setdefault(node_id, set()).add(key)
         if named:
             group.named.add(key)
@@ -116,7 +116,7 @@ class Contents:
                 continue
             group.size = large_size(group) if endpoints else 0
             if group.large != change.was_large:
-                self._apply_events(group, change)
+                self._reclassify_group(group, change)
             if group.large or change.was_large:
                 large[group] = change
             else:
@@ -125,7 +125,7 @@ class Contents:
         changes, self._changes, self._group_changes = self._changes, {}, {}
         return changes, large
 
-    def _apply_events(self, group: NetworkGroup, change: GroupChange) -> None:
+    def _reclassify_group(self, group: NetworkGroup, change: GroupChange) -> None:
         """Moves a group that became large out of its network's shared section, or one that became small back in.
 
         `samples` sends the resulting changes to the nodes.

@@ -27,9 +27,9 @@ def fragment_of(snapshot: Snapshot, key: Key) -> bytes:
     kind, id_ = key
     obj: Any = snapshot.get(kind, id_)
     if obj is None:
-        return wire.removed(wire_key(key))
+        return wire.removal_fragment(wire_key(key))
     if kind is kinds.REVISION:
-        return wire.changed(dispatcher.AssignedObject(revision=obj))
+        return wire.change_fragment(dispatcher.AssignedObject(revision=obj))
     if kind is kinds.NETWORK:
-        return wire.changed(dispatcher.AssignedObject(network=obj))
-    return wire.changed_other(obj, memory_only=not kind.on_disk)
+        return wire.change_fragment(dispatcher.AssignedObject(network=obj))
+    return wire.other_fragment(obj, memory_only=not kind.on_disk)

@@ -21,7 +21,7 @@ from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
 from orchestrator.core.dispatcher.assignments.sections import SharedSection
 from orchestrator.core.dispatcher.assignments.wire import Fragments
 from orchestrator.core.identity.users.site_cookies import proxy_login
-from orchestrator.core.queries.clone_guards import as_served
+from orchestrator.core.queries.clone_guards import spec_with_served_routes
 from orchestrator.core.queries.clones import clone_owning, original_domains
 from orchestrator.core.queries.floating import election_of
 from orchestrator.core.queries.routes import console_service
@@ -64,8 +64,10 @@ class Proxies:
             self._follow_secret(key)
         for id_ in touched.get(kinds.SITE_CERTIFICATE, ()):
             stored = snapshot.table(kinds.SITE_CERTIFICATE).get(id_)
-            self._put(SiteCertificate, id_, _for_proxies(stored) if stored is not None and stored.in_use else None)
-        for id_ in _touched_sessions(snapshot, touched):
+            self._put(
+                SiteCertificate, id_, _without_renewal_state(stored) if stored is not None and stored.in_use else None
+            )
+        for id_ in _changed_login_sessions(snapshot, touched):
             login = None  # an outdated one could keep rights that its user has lost
             with self._guard(kinds.CREDENTIAL, id_):
                 login = proxy_login(snapshot, id_)
@@ -88,7 +90,7 @@ class Proxies:
             elif not selected and node_id in self._nodes:
                 self._nodes.remove(node_id)
                 self._needs.remove(node_id, self._secrets)
-                sent[node_id] = {key: wire.removed(key) for key in (*self._held.fragments, *changes)}
+                sent[node_id] = {key: wire.removal_fragment(key) for key in (*self._held.fragments, *changes)}
         return sent
 
     def _select(self, snapshot: Snapshot, cluster: types.Cluster, node_ids: list[str]) -> dict[str, bool]:
@@ -143,7 +145,7 @@ class Proxies:
     def _put(self, type_: Any, id_: str, message: Any) -> None:
         """Adds or replaces an object that proxy nodes hold. None removes the object."""
         key = wire.other_key(type_, id_)
-        change = self._held.put(key, wire.changed_other(message, memory_only=True) if message is not None else None)
+        change = self._held.put(key, wire.other_fragment(message, memory_only=True) if message is not None else None)
         if change is not None:
             self._changes[key] = change
 
@@ -151,13 +153,13 @@ class Proxies:
 def proxied_service(snapshot: Snapshot, service: types.Service) -> RoutedService:
     """A service with routes, as the proxies get it."""
     revisions = snapshot.revisions.of_service(service.id)
-    routed = routed_service(service, revisions, as_served(snapshot, service.spec).routes)
+    routed = routed_service(service, revisions, spec_with_served_routes(snapshot, service.spec).routes)
     if clone := clone_owning(snapshot, service.spec.name):
         routed.original_domains.extend(sorted(original_domains(snapshot, clone)))
     return routed
 
 
-def _touched_sessions(snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Iterable[str]:
+def _changed_login_sessions(snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Iterable[str]:
     """The ids of the users' login sessions that changed, or whose rights may have changed."""
     yield from touched.get(kinds.CREDENTIAL, ())
     if kinds.USER in touched or kinds.PROVIDER in touched:
@@ -171,7 +173,7 @@ def _settings(cluster: types.Cluster, election: Election | None, proxies: int) -
     )
 
 
-def _for_proxies(certificate: SiteCertificate) -> SiteCertificate:
+def _without_renewal_state(certificate: SiteCertificate) -> SiteCertificate:
     """The certificate without the state of its renewal, so that failed orders cause no messages."""
     return SiteCertificate(
         id=certificate.id,

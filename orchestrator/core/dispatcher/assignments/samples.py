@@ -22,7 +22,7 @@ from itertools import chain
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.networks import Contents, GroupChange, NetworkGroup
+from orchestrator.core.dispatcher.assignments.networks import GroupChange, NetworkContents, NetworkGroup
 from orchestrator.core.dispatcher.assignments.sections import Digests
 from orchestrator.core.dispatcher.assignments.wire import Fragments
 
@@ -44,18 +44,18 @@ class SampleReader:
         return group.name in self.wanted
 
 
-Sent = defaultdict[SampleReader, Fragments]
+FragmentsByReader = defaultdict[SampleReader, Fragments]
 
 
 @dataclass
-class Moves:
+class NetworkJoinsAndLeaves:
     """The nodes that joined and left each network in one batch of store events."""
 
     joined: dict[str, list[str]] = field(default_factory=dict)
     left: dict[str, list[str]] = field(default_factory=dict)
 
 
-class _Audience:
+class _GroupReaders:
     """Tracks which sessions hold all endpoints of one large service on one network, and which hold a sample.
 
     The methods return the changes that a session must get, or add them to `sent`.
@@ -79,7 +79,7 @@ class _Audience:
         large = dispatcher.LargeService(
             network_id=group.network_id, service_id=group.service_id, whole=reader in self.whole
         )
-        return {self._key: wire.changed(dispatcher.AssignedObject(large_service=large))}
+        return {self._key: wire.change_fragment(dispatcher.AssignedObject(large_service=large))}
 
     def admit(self, reader: SampleReader) -> Fragments:
         """Registers a session, and returns its first endpoints: all if it wants them, or else a sample."""
@@ -89,7 +89,7 @@ class _Audience:
             return endpoints | self.notice(reader)
         self.backends[reader] = []
         own = {key: endpoints[key] for key in self.group.on_node.get(reader.node_id, ())}
-        return own | self._fill(reader) | self.notice(reader)
+        return own | self._fill_sample(reader) | self.notice(reader)
 
     def forget(self, reader: SampleReader) -> None:
         self.whole.discard(reader)
@@ -106,9 +106,9 @@ class _Audience:
             held = [*self.backends[reader], *self.group.on_node.get(reader.node_id, ())]
             held += [key for key, node_id in changed.items() if node_id == reader.node_id]
         self.forget(reader)
-        return {key: wire.removed(key) for key in (*held, self._key)}
+        return {key: wire.removal_fragment(key) for key in (*held, self._key)}
 
-    def follow(self, change: GroupChange, readers: Mapping[str, list[SampleReader]], sent: Sent) -> None:
+    def follow(self, change: GroupChange, readers: Mapping[str, list[SampleReader]], sent: FragmentsByReader) -> None:
         """Adds to `sent` the updates that each session needs after the service's endpoints changed.
 
         `readers` has the sessions of each node.
@@ -121,26 +121,26 @@ class _Audience:
             for reader in self._holders.pop(key, ()):
                 self.backends[reader].remove(key)
                 self._short[reader] = None
-                sent[reader][key] = wire.removed(key)
+                sent[reader][key] = wire.removal_fragment(key)
         self._draw_again_if_grown(sent)
         if self.group.serving:
             for reader in list(self._short):
-                sent[reader].update(self._fill(reader))
+                sent[reader].update(self._fill_sample(reader))
         for reader in list(self.whole):
             wants = reader.wants(self.group)
             sent[reader].update(change.fragments if wants else self.dismiss(reader, change) | self.admit(reader))
 
-    def _draw_again_if_grown(self, sent: Sent) -> None:
+    def _draw_again_if_grown(self, sent: FragmentsByReader) -> None:
         serving = len(self.group.serving)
         self._drawn_from = min(self._drawn_from, serving)
         if serving <= GROWTH * self._drawn_from or 2 * serving < self.group.size:
             return
         self._drawn_from, self._holders, self._short = serving, {}, dict.fromkeys(self.backends)
         for reader, backends in self.backends.items():
-            sent[reader].update({key: wire.removed(key) for key in backends})
+            sent[reader].update({key: wire.removal_fragment(key) for key in backends})
             backends.clear()
 
-    def _fill(self, reader: SampleReader) -> Fragments:
+    def _fill_sample(self, reader: SampleReader) -> Fragments:
         group, backends, size = self.group, self.backends[reader], BACKENDS if self._drawn_from else 1
         if self._candidates is None:
             self._candidates = list(group.serving)
@@ -166,11 +166,11 @@ class Samples:
     A session gets updates from its call of `complete` until `forget`.
     """
 
-    def __init__(self, contents: Contents, rng: random.Random) -> None:
+    def __init__(self, contents: NetworkContents, rng: random.Random) -> None:
         self._contents = contents
         self._rng = rng
         self._readers: dict[str, list[SampleReader]] = {}  # by node
-        self._audiences: dict[str, _Audience] = {}  # by the name of the group
+        self._audiences: dict[str, _GroupReaders] = {}  # by the name of the group
 
     def complete(self, reader: SampleReader, network_ids: Iterable[str], held: Digests) -> list[bytes]:
         """Registers a session, and returns the endpoints of large services that it gets on these networks.
@@ -214,13 +214,16 @@ class Samples:
         return fragments
 
     def follow(
-        self, changes: Mapping[NetworkGroup, GroupChange], moves: Moves, nodes_on: Callable[[str], Collection[str]]
+        self,
+        changes: Mapping[NetworkGroup, GroupChange],
+        moves: NetworkJoinsAndLeaves,
+        nodes_on: Callable[[str], Collection[str]],
     ) -> dict[SampleReader, Fragments]:
         """Returns the updates for each session after one batch of store events.
 
         `nodes_on` returns the nodes of a network after the batch.
         """
-        sent: Sent = defaultdict(dict)
+        sent: FragmentsByReader = defaultdict(dict)
         moved = chain.from_iterable(map(self._contents.large, {**moves.joined, **moves.left}))
         for group in dict.fromkeys((*changes, *moved)):
             audience, change = self._audience(group), changes.get(group)
@@ -228,8 +231,8 @@ class Samples:
             if change is not None and change.was_empty:
                 joined, left = list(nodes_on(group.network_id)), []
             elif change is not None and not change.was_large:
-                self._begin(audience, {*nodes_on(group.network_id), *left}.difference(joined), sent)
-            for reader in self._on(left):
+                self._keep_whole_group(audience, {*nodes_on(group.network_id), *left}.difference(joined), sent)
+            for reader in self._readers_on(left):
                 sent[reader].update(audience.dismiss(reader, change))
             if not group.large:  # nodes that joined get the group with the network
                 for reader in (*audience.whole, *audience.backends):
@@ -238,24 +241,24 @@ class Samples:
                 continue
             if change is not None:
                 audience.follow(change, self._readers, sent)
-            for reader in self._on(joined):
+            for reader in self._readers_on(joined):
                 sent[reader].update(audience.admit(reader))
         return {reader: fragments for reader, fragments in sent.items() if fragments}
 
-    def _begin(self, audience: _Audience, node_ids: Iterable[str], sent: Sent) -> None:
+    def _keep_whole_group(self, audience: _GroupReaders, node_ids: Iterable[str], sent: FragmentsByReader) -> None:
         """Lets the sessions of these nodes keep all endpoints of a service that has just become large.
 
         The nodes may be using the service, so their agents must first check whether a sample is enough.
         """
-        for reader in self._on(node_ids):
+        for reader in self._readers_on(node_ids):
             reader.wanted.add(audience.group.name)
             audience.whole.add(reader)
             sent[reader].update(audience.notice(reader))
 
-    def _on(self, node_ids: Iterable[str]) -> list[SampleReader]:
+    def _readers_on(self, node_ids: Iterable[str]) -> list[SampleReader]:
         return [reader for node_id in node_ids for reader in self._readers.get(node_id, ())]
 
-    def _audience(self, group: NetworkGroup) -> _Audience:
+    def _audience(self, group: NetworkGroup) -> _GroupReaders:
         if group.name not in self._audiences:
-            self._audiences[group.name] = _Audience(group, self._rng)
+            self._audiences[group.name] = _GroupReaders(group, self._rng)
         return self._audiences[group.name]

@@ -31,7 +31,7 @@ class SharedSection:
         self._digest, self._packed = b"", None
         if fragment is None:
             del self.fragments[key]
-            return wire.removed(key)
+            return wire.removal_fragment(key)
         self.fragments[key] = fragment
         return fragment
 
@@ -43,11 +43,11 @@ class SharedSection:
         if self.name in held:
             self._digest = self._digest or digest(self.fragments.values())
             if held[self.name] == self._digest:
-                return [wire.kept(self.name)]
+                return [wire.kept_section_fragment(self.name)]
         if len(self.fragments) < PACK_FROM:
             return self.fragments.values()
         if self._packed is None:
-            self._packed = wire.packed(self.fragments.values())
+            self._packed = wire.compress_fragments(self.fragments.values())
         return self._packed
 
     def complete_without(self, key: wire.Key, held: Digests) -> Iterable[bytes]:
@@ -55,5 +55,5 @@ class SharedSection:
         others = self.fragments.copy()
         others.pop(key, None)
         if self.name in held and held[self.name] == digest(others.values()):
-            return [wire.kept(self.name)]
+            return [wire.kept_section_fragment(self.name)]
         return others.values()

@@ -21,7 +21,7 @@ from orchestrator.core.dispatcher.assignments import wire
 from orchestrator.core.dispatcher.assignments.endpoints import EndpointPhase, awaits_health, endpoints_of, phase_of
 from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
-from orchestrator.core.dispatcher.assignments.networks import Contents
+from orchestrator.core.dispatcher.assignments.networks import NetworkContents
 from orchestrator.core.store import Key, Snapshot, copy_of, kinds
 from orchestrator.core.store.collector import acyclic
 from orchestrator.core.store.faults import Faults
@@ -46,7 +46,7 @@ class _Record(NamedTuple):
 
 
 @acyclic
-class _Tally:
+class _PhaseCounts:
     """The number of a service's tasks in each phase."""
 
     def __init__(self) -> None:
@@ -62,7 +62,7 @@ class TaskRecords:
     It registers the objects that they use in `needs`, and their endpoints in `contents`.
     """
 
-    def __init__(self, needs: Needs, contents: Contents, ingress_id: str, faults: Faults) -> None:
+    def __init__(self, needs: Needs, contents: NetworkContents, ingress_id: str, faults: Faults) -> None:
         self._faults = faults
         self._again: set[str] = set()  # the tasks that the last batch set aside
         self._needs = needs
@@ -71,11 +71,11 @@ class TaskRecords:
         self._records: dict[str, _Record] = {}
         self._before = TaskTable()  # the tasks that the records describe
         self._nodes_before = NodeTable()
-        self._tallies: dict[str, _Tally] = {}  # by service
+        self._tallies: dict[str, _PhaseCounts] = {}  # by service
         self._stopping: dict[str, int] = {}  # node → number of stopping tasks
         self._live_nodes: set[str] = set()
         self._suspect_nodes: set[str] = set()
-        self._counted: dict[str, _Tally] = {}  # the tallies that this batch changed
+        self._counted: dict[str, _PhaseCounts] = {}  # the tallies that this batch changed
         self._uses: dict[tuple[object, ...], _Uses] = {}  # found in this batch
 
     @property
@@ -92,7 +92,9 @@ class TaskRecords:
             node = snapshot.nodes.get(node_id)
             (self._live_nodes.add if _is_live(node) else self._live_nodes.discard)(node_id)
             (self._suspect_nodes.add if _is_suspect(node) else self._suspect_nodes.discard)(node_id)
-            if not self._records or _for_tasks(node) == _for_tasks(self._nodes_before.get(node_id)):
+            if not self._records or _node_facts_for_tasks(node) == _node_facts_for_tasks(
+                self._nodes_before.get(node_id)
+            ):
                 continue
             for task in tasks.on_node(node_id):
                 if task.id in self._records:
@@ -102,13 +104,13 @@ class TaskRecords:
         for task_id in task_ids:
             with self._faults.guard(STEP, kinds.TASK, task_id):
                 self._apply(snapshot, task_id, tasks.get(task_id), diff)
-        self._settle(snapshot)
+        self._update_leaving_endpoints(snapshot)
         self._before, self._nodes_before = tasks, snapshot.nodes
         if diff is not None:
             # Hold updates back only while the service still has starting tasks.
             diff.begin_serving = {key: id_ for key, id_ in diff.begin_serving.items() if self._tallies[id_].starting}
 
-    def _settle(self, snapshot: Snapshot) -> None:
+    def _update_leaving_endpoints(self, snapshot: Snapshot) -> None:
         """Decides whether the tasks that are stopping, or on a suspect node, keep getting connections.
 
         They do if no other task of their service serves and another one is on its way.
@@ -138,7 +140,7 @@ class TaskRecords:
         if old is None or task_id in self._again or _concerns_agent(self._before[task_id], task, phase):
             new = _Record(sys.intern(node_id), phase, self._uses_of(snapshot, task, phase))
             if diff is not None:
-                diff.nodes.setdefault(node_id, {})[wire.task_key(task_id)] = wire.changed_task(task)
+                diff.nodes.setdefault(node_id, {})[wire.task_key(task_id)] = wire.task_fragment(task)
                 if not task.opens_slot:
                     diff.replacing.add(node_id)
         elif old.phase != phase:
@@ -168,7 +170,7 @@ class TaskRecords:
         self._count(task_id, old, -1)
         if diff is not None:
             key = wire.task_key(task_id)
-            diff.nodes.setdefault(old.node_id, {})[key] = wire.removed(key)
+            diff.nodes.setdefault(old.node_id, {})[key] = wire.removal_fragment(key)
 
     def _release(self, task_id: str, old: _Record, *, kept: tuple[str, ...]) -> None:
         self._needs.remove(old.node_id, old.uses.needs)
@@ -180,7 +182,7 @@ class TaskRecords:
         node_id, phase, (service_id, _, _) = record
         tally = self._counted.get(service_id)
         if tally is None:
-            tally = self._counted[service_id] = self._tallies.setdefault(service_id, _Tally())
+            tally = self._counted[service_id] = self._tallies.setdefault(service_id, _PhaseCounts())
         tally.tasks += step
         tally.starting += step * phase.starting
         tally.coming += step * phase.coming
@@ -223,7 +225,7 @@ class TaskRecords:
             with self._faults.guard(STEP, kinds.TASK, task.id):
                 revision = snapshot.revisions.get(revision_id) if phase.placed else None
                 needs += kinds.named_by(revision.spec.task) if revision is not None else ()
-                uses = self._uses[key] = _shared(uses._replace(needs=tuple(needs)))
+                uses = self._uses[key] = _intern_uses(uses._replace(needs=tuple(needs)))
         return uses
 
 
@@ -235,14 +237,14 @@ def _is_suspect(node: types.Node | None) -> bool:
     return node is not None and (is_out_of_service(node) or is_silent(node))
 
 
-def _for_tasks(node: types.Node | None) -> object:
+def _node_facts_for_tasks(node: types.Node | None) -> object:
     """The facts about a node that affect the endpoints of its tasks. Most reports of a node change none of them."""
     placeholders = node and values_of(types.Task(), types.ServiceSpec(), node.description)
     return _is_live(node), _is_suspect(node), node is not None and is_silent(node), placeholders
 
 
 @lru_cache(maxsize=4096)
-def _shared(uses: _Uses) -> _Uses:
+def _intern_uses(uses: _Uses) -> _Uses:
     """Returns the same object for equal values, also across batches."""
     return uses
 

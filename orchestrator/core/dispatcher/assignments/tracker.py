@@ -43,10 +43,10 @@ from orchestrator.core.dispatcher.assignments.failover_images import FailoverNod
 from orchestrator.core.dispatcher.assignments.large_services import Threshold
 from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
-from orchestrator.core.dispatcher.assignments.networks import Contents, GroupChange, NetworkGroup
+from orchestrator.core.dispatcher.assignments.networks import GroupChange, NetworkContents, NetworkGroup
 from orchestrator.core.dispatcher.assignments.objects import fragment_of, wire_key
 from orchestrator.core.dispatcher.assignments.proxies import Proxies
-from orchestrator.core.dispatcher.assignments.samples import Moves, SampleReader, Samples
+from orchestrator.core.dispatcher.assignments.samples import NetworkJoinsAndLeaves, SampleReader, Samples
 from orchestrator.core.dispatcher.assignments.sections import Digests, SharedSection
 from orchestrator.core.dispatcher.assignments.task_records import TaskRecords
 from orchestrator.core.dispatcher.assignments.volumes import VolumeLocations
@@ -78,13 +78,13 @@ class Mirrors:
         self.snapshot, self._is_whole = snapshot, False
         self._ingress_id, self._default_id = _special_networks(snapshot)
         self._needs = Needs()
-        self._contents = Contents()
+        self._contents = NetworkContents()
         self.samples = Samples(self._contents, self._rng)
         self._tasks = TaskRecords(self._needs, self._contents, self._ingress_id, self._faults)
         self._proxies = Proxies(self._needs, self._faults)
         self._service_networks: dict[str, tuple[str, ...]] = {}
         self._peers: dict[str, SharedSection] = {}  # by name
-        self._mesh = wire.changed_mesh(snapshot.cluster)
+        self._mesh = wire.mesh_fragment(snapshot.cluster)
         # node → its standalone containers, with their networks
         self._attachments: dict[str, frozenset[tuple[str, str]]] = {}
         self._volume_places = VolumeLocations(self._faults)
@@ -168,7 +168,7 @@ class Mirrors:
                 fragments += self._content(key).values()
         fragments += self._proxies.complete(node_id)
         fragments += self._failover_nodes.complete(node_id)
-        fragments += [wire.changed_task(task) for task in self.snapshot.tasks.on_node(node_id) if is_assigned(task)]
+        fragments += [wire.task_fragment(task) for task in self.snapshot.tasks.on_node(node_id) if is_assigned(task)]
         return fragments
 
     def networks_of(self, node_id: str) -> set[str]:
@@ -213,16 +213,16 @@ class Mirrors:
     def _follow_peer(self, node_id: str, diff: MirrorDiff | None) -> None:
         node = self.snapshot.nodes.get(node_id)
         peer = peer_of(node) if node is not None else None
-        fragment = wire.changed(dispatcher.AssignedObject(peer=peer)) if peer is not None else None
+        fragment = wire.change_fragment(dispatcher.AssignedObject(peer=peer)) if peer is not None else None
         name, key = peer_section(node_id), wire.peer_key(node_id)
         change = self._peers.setdefault(name, SharedSection(name)).put(key, fragment)
         if change is not None and diff is not None:
             diff.all_nodes[key] = change
 
     def _follow_mesh(self, diff: MirrorDiff) -> None:
-        before, self._mesh = self._mesh, wire.changed_mesh(self.snapshot.cluster)
+        before, self._mesh = self._mesh, wire.mesh_fragment(self.snapshot.cluster)
         if self._mesh != before:
-            diff.all_nodes[wire.MESH] = self._mesh or wire.removed(wire.MESH)
+            diff.all_nodes[wire.MESH] = self._mesh or wire.removal_fragment(wire.MESH)
             diff.programs_all = True  # so it does not wait behind a large deployment
 
     def _follow_attachments(self, node_id: str) -> None:
@@ -291,7 +291,9 @@ class Mirrors:
             # Copy the set, because the diff may be read after the next batch was applied.
             diff.network_nodes[network_id] = set(self._needs.holders((kinds.NETWORK, network_id)))
 
-    def _send_samples(self, large: Mapping[NetworkGroup, GroupChange], moves: Moves, diff: MirrorDiff) -> None:
+    def _send_samples(
+        self, large: Mapping[NetworkGroup, GroupChange], moves: NetworkJoinsAndLeaves, diff: MirrorDiff
+    ) -> None:
         diff.readers, diff.sampled = self.samples.follow(large, moves, self._nodes_on), bool(large)
         for network_id in {group.network_id for group, change in large.items() if change.withdraws}:
             if network_id == self._ingress_id:
@@ -304,12 +306,12 @@ class Mirrors:
             return list(self.snapshot.nodes.ids())
         return self._needs.holders((kinds.NETWORK, network_id))
 
-    def _send_needs(self, diff: MirrorDiff) -> Moves:
+    def _send_needs(self, diff: MirrorDiff) -> NetworkJoinsAndLeaves:
         """Sends each node the objects that it now needs, and removes those that it no longer needs.
 
         A network is added and removed together with its endpoints and services.
         """
-        moves = Moves()
+        moves = NetworkJoinsAndLeaves()
         for key, began, ceased in self._needs.take():
             if key == (kinds.NETWORK, self._ingress_id) or not (began or ceased):
                 continue
@@ -321,7 +323,7 @@ class Mirrors:
                 moves.joined[key[1]], moves.left[key[1]] = began, ceased
             if ceased:
                 changed = diff.networks.get(key[1], ()) if is_network else ()
-                _send({gone: wire.removed(gone) for gone in (*content, *changed)}, ceased, diff)
+                _send({gone: wire.removal_fragment(gone) for gone in (*content, *changed)}, ceased, diff)
         return moves
 
     def _content(self, key: Key) -> Fragments:

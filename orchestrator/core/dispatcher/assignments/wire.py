@@ -73,47 +73,47 @@ def other_key(type_: type[Message], id_: str) -> Key:
     return Key(dispatcher.ASSIGNED_KIND_OTHER, f"{type_.DESCRIPTOR.full_name}/{id_}")
 
 
-def changed(object_: dispatcher.AssignedObject) -> bytes:
+def change_fragment(object_: dispatcher.AssignedObject) -> bytes:
     """The fragment for a new or changed object."""
     return _field(_CHANGE_TAG, object_.SerializeToString())
 
 
-def changed_other(message: Message, *, memory_only: bool) -> bytes:
+def other_fragment(message: Message, *, memory_only: bool) -> bytes:
     """Serializes a new or changed object whose type has no field of its own in `AssignedObject`."""
-    return changed(dispatcher.AssignedObject(other=packed_any(message), memory_only=memory_only))
+    return change_fragment(dispatcher.AssignedObject(other=packed_any(message), memory_only=memory_only))
 
 
-def changed_task(task: types.Task) -> bytes:
+def task_fragment(task: types.Task) -> bytes:
     """Serializes a new or changed task, without the copy that an `AssignedObject` would need."""
     return _field(_CHANGE_TAG, _field(_TASK_TAG, task.SerializeToString()))
 
 
-def changed_mesh(cluster: types.Cluster | None) -> bytes | None:
+def mesh_fragment(cluster: types.Cluster | None) -> bytes | None:
     """Serializes the settings of the WireGuard mesh that agents need. Returns None if the swarm has no mesh."""
     if cluster is None or not cluster.HasField("mesh"):
         return None
     whole = cluster.mesh
     mesh = types.Mesh(step=whole.step, path_mtu=whole.path_mtu, relay_id=whole.relay_id, cut_off=whole.cut_off)
-    return changed(dispatcher.AssignedObject(mesh=mesh))
+    return change_fragment(dispatcher.AssignedObject(mesh=mesh))
 
 
-def changed_endpoint(endpoint: dispatcher.Endpoint) -> bytes:
+def endpoint_fragment(endpoint: dispatcher.Endpoint) -> bytes:
     """Serializes a new or changed endpoint, without the copy that an `AssignedObject` would need."""
     return _field(_CHANGE_TAG, _field(_ENDPOINT_TAG, endpoint.SerializeToString()))
 
 
 @lru_cache(maxsize=1024)
-def kept(section: str) -> bytes:
+def kept_section_fragment(section: str) -> bytes:
     """The fragment that tells a node to keep a section (a named set of objects) that it holds already."""
     return _field(_KEPT_TAG, section.encode())
 
 
-def packed(fragments: Iterable[bytes]) -> list[bytes]:
+def compress_fragments(fragments: Iterable[bytes]) -> list[bytes]:
     """Compresses the fragments of changed objects into few fragments."""
     return [_field(_PACKED_TAG, zlib.compress(b"".join(chunk), 1)) for chunk in _chunks(fragments, CHUNK_BYTES)]
 
 
-def removed(key: Key) -> bytes:
+def removal_fragment(key: Key) -> bytes:
     """The fragment for an object that the node must remove."""
     body = dispatcher.AssignedKey(kind=dispatcher.AssignedKind.ValueType(key.kind), key=key.key).SerializeToString()
     return _field(_REMOVAL_TAG, body)

@@ -23,7 +23,7 @@ from swarm.rules.task_causes import cannot_run_proxy, is_out_of_service
 from swarm.v1.types_pb2 import NODE_STATE_READY, HostFault, Node, Unfitness
 
 from orchestrator.core.queries.addresses import lost_address
-from orchestrator.core.queries.floating import exclusion_of
+from orchestrator.core.queries.floating import why_not_candidate
 from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.core.queries.tunnels import SETTLED, has_ipv6_tunnel, has_keys
 from orchestrator.core.store import Snapshot
@@ -75,9 +75,13 @@ class Fitness:
         changed: dict[str, Unfitness | None] = {}
         for node in self._concerned[:MAX_JUDGED]:
             old = node.status.unfit if node.status.HasField("unfit") else None
-            new = self._confirmed(snapshot, node, now, steady) if old is None else self._lasting(node, now, steady)
+            new = (
+                self._confirm_fault(snapshot, node, now, steady)
+                if old is None
+                else self._renew_verdict(node, now, steady)
+            )
             if new is not None:
-                new.spared = self._spared(snapshot, node, now)
+                new.spared = self._reason_to_spare(snapshot, node, now)
             if new != old:
                 changed[node.id] = new
         return changed
@@ -87,7 +91,7 @@ class Fitness:
         if self._table is snapshot.nodes:
             return
         self._table = snapshot.nodes
-        self._concerned = [node for node in snapshot.nodes if _is_concerned(node) and _has_heartbeat(node)]
+        self._concerned = [node for node in snapshot.nodes if _has_fault_or_verdict(node) and _has_heartbeat(node)]
         self._concerned.sort(key=lambda node: (not is_out_of_service(node), not node.status.HasField("unfit"), node.id))
         suspects = {node.id for node in self._concerned if not node.status.HasField("unfit")}
         recovering = {node.id for node in self._concerned if not node.description.HasField("fault")}
@@ -97,7 +101,7 @@ class Fitness:
         if not suspects:
             self._heard_at.clear()
 
-    def _confirmed(self, snapshot: Snapshot, node: Node, now: float, steady: float) -> Unfitness | None:
+    def _confirm_fault(self, snapshot: Snapshot, node: Node, now: float, steady: float) -> Unfitness | None:
         fault, suspicion = node.description.fault, self._suspicions.setdefault(node.id, _Suspicion(steady))
 
         def was_heard(each: Node) -> bool:
@@ -111,7 +115,7 @@ class Fitness:
             suspicion.rounds, suspicion.round_began = suspicion.rounds + 1, steady
         return Unfitness(fault=fault, since=timestamp(now)) if suspicion.rounds >= ROUNDS else None
 
-    def _lasting(self, node: Node, now: float, steady: float) -> Unfitness | None:
+    def _renew_verdict(self, node: Node, now: float, steady: float) -> Unfitness | None:
         """The verdict on a node that is already unfit. None once the node has been free of faults for long enough."""
         old = node.status.unfit
         if node.description.HasField("fault"):
@@ -124,15 +128,19 @@ class Fitness:
         self._recovered_at[node.id] = now
         return None
 
-    def _spared(self, snapshot: Snapshot, node: Node, now: float) -> Unfitness.Spared.ValueType:
+    def _reason_to_spare(self, snapshot: Snapshot, node: Node, now: float) -> Unfitness.Spared.ValueType:
         if self._last_proxies is None:
             proxies = proxy_nodes(snapshot)
             self._last_proxies = set() if any(map(_can_take_clients, proxies)) else {each.id for each in proxies}
         if node.id in self._last_proxies:
             return Unfitness.SPARED_LAST_PROXY
-        return Unfitness.SPARED_TOO_MANY if self._is_one_too_many(snapshot, node, now) else Unfitness.SPARED_UNSPECIFIED
+        return (
+            Unfitness.SPARED_TOO_MANY
+            if self._must_stay_in_service(snapshot, node, now)
+            else Unfitness.SPARED_UNSPECIFIED
+        )
 
-    def _is_one_too_many(self, snapshot: Snapshot, node: Node, now: float) -> bool:
+    def _must_stay_in_service(self, snapshot: Snapshot, node: Node, now: float) -> bool:
         """Whether the node must stay in service despite its fault.
 
         If more than a third of the live nodes report a fault, it has a common cause, and no further node is taken out."""
@@ -143,10 +151,10 @@ class Fitness:
             return True
         if node.description.fault.kind != HostFault.KIND_TUNNELS:
             return False
-        return sum(not _is_concerned(each) for each in _witnesses(snapshot, node, now)) < WITNESSES
+        return sum(not _has_fault_or_verdict(each) for each in _witnesses(snapshot, node, now)) < WITNESSES
 
 
-def _is_concerned(node: Node) -> bool:
+def _has_fault_or_verdict(node: Node) -> bool:
     return node.description.HasField("fault") or node.status.HasField("unfit")
 
 
@@ -156,7 +164,7 @@ def _has_heartbeat(node: Node) -> bool:
 
 def _can_take_clients(proxy: Node) -> bool:
     is_ready = proxy.status.state == NODE_STATE_READY and not proxy.description.shutting_down
-    return is_ready and not (_is_concerned(proxy) or cannot_run_proxy(proxy) or exclusion_of(proxy))
+    return is_ready and not (_has_fault_or_verdict(proxy) or cannot_run_proxy(proxy) or why_not_candidate(proxy))
 
 
 def _witnesses(snapshot: Snapshot, node: Node, now: float) -> Sequence[Node]:

@@ -29,13 +29,21 @@ from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.leader.fitness import Fitness
 from orchestrator.core.dispatcher.leader.leases import LeaseGranter, Reply
-from orchestrator.core.dispatcher.leader.nodes import Cloned, Down, Judged, NodeIntent, NodeIntents, Ready, Refused
+from orchestrator.core.dispatcher.leader.nodes import (
+    Cloned,
+    Down,
+    FitnessVerdict,
+    NodeIntent,
+    NodeIntents,
+    Ready,
+    Refused,
+)
 from orchestrator.core.dispatcher.leader.registry import SessionClaim, SessionRegistry
 from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodes
 from orchestrator.core.dispatcher.leader.watermark import AcknowledgementTable
 from orchestrator.core.dispatcher.liveness import LEADER_BEAT, TICK, Liveness
 from orchestrator.core.dispatcher.sessions.session import AgentSession
-from orchestrator.core.dispatcher.sessions.settings import is_sparse
+from orchestrator.core.dispatcher.sessions.settings import is_period_raised_by_swarm_size
 from orchestrator.core.dispatcher.sessions.statuses import StatusBatch, status_changes
 from orchestrator.core.store import Change, Transactions
 
@@ -83,7 +91,7 @@ class LeaderSide:
         self._slow_nodes = slow_nodes
         self._previous_leader = previous_leader
         self._registry = SessionRegistry()
-        self._liveness = Liveness(hub.fitting_period(), now)
+        self._liveness = Liveness(hub.preferred_period(), now)
         self._fitness = Fitness()
         self._acknowledgements = AcknowledgementTable()
         self._applied_index = hub.mirrors.index
@@ -151,7 +159,7 @@ class LeaderSide:
     def mirrors_changed(self, diff: MirrorDiff | None) -> None:
         snapshot = self._hub.snapshot
         index = self._hub.mirrors.index
-        concerned = None if diff is None else diff.programming()
+        concerned = None if diff is None else diff.nodes_that_must_acknowledge()
         node_ids = snapshot.nodes.ids() if concerned is None else concerned
         self._acknowledgements.changed(node_ids, index, max(1, index - self._applied_index))
         self._applied_index = index
@@ -179,7 +187,7 @@ class LeaderSide:
             self._end(verdict.loser, end)
             if verdict.reason == dispatcher.SESSION_END_REASON_CLONED:
                 log.warning("node %s: %s", node_id, verdict.message)
-                self._intend(node_id, Cloned(verdict.message))
+                self._queue_node_change(node_id, Cloned(verdict.message))
         if not verdict.accepted:
             return
         self._liveness.heard(node_id, self._hub.clock.monotonic(), via)
@@ -187,7 +195,7 @@ class LeaderSide:
         self._acknowledgements.expect(node_id, self._hub.mirrors.index)
         self._down.discard(node_id)
         self._leaving.discard(node_id)
-        self._intend(node_id, Ready(hello.boot_id, hello.description))
+        self._queue_node_change(node_id, Ready(hello.boot_id, hello.description))
 
     def refused(self, node_id: str, version: str, feature_level: int) -> None:
         """Records the version of an agent that is too old, unless another host has the node's session.
@@ -196,7 +204,7 @@ class LeaderSide:
         """
         if self._registry.holder(node_id) is None:
             self._liveness.refused(node_id)
-            self._intend(node_id, Refused(version, feature_level))
+            self._queue_node_change(node_id, Refused(version, feature_level))
 
     def unregister_session(self, node_id: str, session_id: str) -> None:
         """Records that a session has ended. The node is not declared down until it has been silent for too long."""
@@ -219,7 +227,7 @@ class LeaderSide:
         self._liveness.forget(node_id)
         self._acknowledgements.drop(node_id)
         self._watermark_stale.set()
-        self._intend(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT))
+        self._queue_node_change(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT))
 
     def update_description(self, node_id: str, session_id: str, description: types.NodeDescription) -> None:
         """Queues the changed description of this session's node for the store.
@@ -230,10 +238,10 @@ class LeaderSide:
         if holder is None or holder.session_id != session_id:
             return
         if node_id in self._leaving:
-            self._intend(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT, description.used_volumes))
+            self._queue_node_change(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT, description.used_volumes))
         else:
             self.heard(node_id, holder.via)
-            self._intend(node_id, Ready(holder.boot_id, description))
+            self._queue_node_change(node_id, Ready(holder.boot_id, description))
             self._descriptions_written[node_id] = self._intents_written
 
     def request_lease(self, node_id: str, session_id: str, request: int, reply: Reply) -> None:
@@ -258,7 +266,7 @@ class LeaderSide:
             self._acknowledgements.expect(node_id, self._hub.mirrors.index)
             node = self._hub.snapshot.nodes.get(node_id)
             if node is not None:
-                self._intend(node_id, Ready(holder.boot_id, node.description))
+                self._queue_node_change(node_id, Ready(holder.boot_id, node.description))
 
     def relay_opened(self, relay: RelayedManager) -> None:
         """Registers the connection of a follower. This replaces an older connection of the same follower."""
@@ -283,7 +291,7 @@ class LeaderSide:
             self._acknowledgements.drop(claim.node_id)
         self._watermark_stale.set()
 
-    def _intend(self, node_id: str, intent: NodeIntent) -> None:
+    def _queue_node_change(self, node_id: str, intent: NodeIntent) -> None:
         self._intents.put(node_id, intent)
         self._stirred.beat()
         self._intents_waiting.set()
@@ -325,44 +333,44 @@ class LeaderSide:
             late = self._liveness.late(now)
             self._expire(late, now)
             self._acknowledgements.tick(alive=self._slow_nodes.answering)
-            self._judge(now)
+            self._check_fitness(now)
             if now >= next_beat - TICK / 2:
                 next_beat = now + aligned(LEADER_BEAT)
                 for relay in self._relays.values():
                     relay.alive(self.period, self._hub.clock.wall())
             self._watermark_stale.set()
-            may_rest = not late and self._is_settled() and self._liveness.rest_until(next_beat)
+            may_rest = not late and self._has_nothing_pending() and self._liveness.skip_checks_until(next_beat)
             if not may_rest or await self._stirred.within(next_beat - self._hub.clock.monotonic()):
                 await asyncio.sleep(aligned(TICK))
 
-    def _is_settled(self) -> bool:
+    def _has_nothing_pending(self) -> bool:
         is_waiting = self._expected or self._is_writing_nodes
         return not is_waiting and self._acknowledgements.is_settled and self._fitness.is_idle
 
     def _expire(self, late: Sequence[str], now: float) -> None:
         """Probes the late nodes, and declares those down whose time is up."""
         slow = self._slow_nodes.among(filter(None, map(self._hub.snapshot.nodes.get, late)), now, self.period)
-        gone = self._slow_nodes.gone if is_sparse(self._hub.snapshot) else set()
+        gone = self._slow_nodes.gone if is_period_raised_by_swarm_size(self._hub.snapshot) else set()
         for node_id in self._liveness.expire(now, slow, gone):
             why = "its host does not answer" if node_id in gone else f"no heartbeat within {self._liveness.timeout:g} s"
             log.warning("node %s: %s; it is down", node_id, why)
             self._down.add(node_id)
             self._acknowledgements.drop(node_id)
             self._expected.pop(node_id, None)
-            self._intend(node_id, Down(why))
+            self._queue_node_change(node_id, Down(why))
         for node_id in [node_id for node_id, until in self._expected.items() if until <= now]:
             del self._expected[node_id]
             self._acknowledgements.drop(node_id)
 
-    def _judge(self, now: float) -> None:
+    def _check_fitness(self, now: float) -> None:
         if not self._is_writing_nodes:  # or the store may still have reports that were withdrawn long ago
             for node_id, unfit in self._fitness.step(self._hub.store_snapshot(), self._hub.clock.wall(), now).items():
-                self._intend(node_id, Judged(unfit))
+                self._queue_node_change(node_id, FitnessVerdict(unfit))
         for node_id in self._fitness.out_of_service():
             self._acknowledgements.drop(node_id)
 
     def _follow_period(self, now: float) -> None:
-        period = self._hub.fitting_period()
+        period = self._hub.preferred_period()
         if period != self._liveness.period:
             self._liveness.change_period(period, now)
         self._hub.leader_alive(period)

@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.identity.membership import use_mesh_address
 from orchestrator.core.queries.renamed_hosts import note_former_name
 from orchestrator.core.store import Snapshot, Update, copy_of
-from orchestrator.core.volumes.given_volumes import after_report
+from orchestrator.core.volumes.given_volumes import record_after_report
 
 
 @dataclass(frozen=True)
@@ -45,7 +45,7 @@ class Cloned:
 
 
 @dataclass(frozen=True)
-class Judged:
+class FitnessVerdict:
     """The leader has decided that the node is unfit (a broken disk or tunnels), or that it is fit again (None)."""
 
     unfit: types.Unfitness | None
@@ -59,7 +59,7 @@ class Refused:
     feature_level: int
 
 
-NodeIntent = Ready | Down | Cloned | Judged | Refused
+NodeIntent = Ready | Down | Cloned | FitnessVerdict | Refused
 
 
 class NodeIntents:
@@ -71,13 +71,13 @@ class NodeIntents:
     def __init__(self) -> None:
         self._states: dict[str, Ready | Down] = {}
         self._clones: dict[str, Cloned] = {}
-        self._verdicts: dict[str, Judged] = {}
+        self._verdicts: dict[str, FitnessVerdict] = {}
         self._refusals: dict[str, Refused] = {}
 
     def put(self, node_id: str, intent: NodeIntent) -> None:
         if isinstance(intent, Cloned):
             self._clones[node_id] = intent
-        elif isinstance(intent, Judged):
+        elif isinstance(intent, FitnessVerdict):
             self._verdicts[node_id] = intent
         elif isinstance(intent, Refused):
             self._refusals[node_id] = intent
@@ -111,7 +111,7 @@ class NodeIntents:
                 wanted = self._wanted(node, now, snapshot.cluster or types.Cluster())
                 if _mesh_keys(wanted) - _mesh_keys(node):
                     _drop_keys_of_others(wanted, holders())
-                if (given := after_report(snapshot, node, wanted)) is not None:
+                if (given := record_after_report(snapshot, node, wanted)) is not None:
                     wanted.given.CopyFrom(given)
                 if wanted != node:
                     changes.append(Update(wanted))
@@ -146,7 +146,7 @@ class NodeIntents:
             wanted.status.ClearField("unfit")
             if judged.unfit is not None:
                 wanted.status.unfit.CopyFrom(judged.unfit)
-        _follow_verdict(wanted)
+        _set_state_from_fitness(wanted)
         if node.id in self._clones:
             wanted.status.message = self._clones[node.id].message
         if wanted.status.state != node.status.state:
@@ -178,7 +178,7 @@ def _drop_keys_of_others(node: types.Node, holders: dict[bytes, str]) -> None:
             del keys[index]
 
 
-def _follow_verdict(node: types.Node) -> None:
+def _set_state_from_fitness(node: types.Node) -> None:
     """Sets the node's state from the verdict on its fitness.
 
     An unfit node is marked as down, unless the verdict spares it. A node that is down for lack of heartbeats keeps its

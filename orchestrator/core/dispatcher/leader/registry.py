@@ -87,8 +87,8 @@ class SessionRegistry:
         older_process = claim.boot_counter < holder.boot_counter
         older_session = same_boot and claim.resumed and claim.session_id < holder.session_id
         if older_process or older_session:
-            return _superseded(False, claim, same_boot)
-        return _superseded(True, holder, same_boot)
+            return _supersede_verdict(False, claim, same_boot)
+        return _supersede_verdict(True, holder, same_boot)
 
     def end(self, node_id: str, session_id: str) -> bool:
         """Records that a session has ended. Returns whether it was the active one."""
@@ -113,7 +113,7 @@ class SessionRegistry:
         self._nodes.pop(node_id, None)
 
 
-def _superseded(accepted: bool, loser: SessionClaim, same_boot: bool) -> ClaimVerdict:
+def _supersede_verdict(accepted: bool, loser: SessionClaim, same_boot: bool) -> ClaimVerdict:
     if same_boot:  # not a conflict: the agent changed managers, and may reconnect at once
         return ClaimVerdict(accepted, loser, message=f"the agent of node {loser.node_id} opened another session")
     return ClaimVerdict(

@@ -33,7 +33,7 @@ BATCH_INTERVAL = 0.2  # seconds between two messages to the calling manager, at 
 MANAGER_TIMEOUT = 5.0  # seconds that another manager may be silent; waiting is faster than new connections
 
 
-def configured_few() -> int:
+def configured_few_nodes() -> int:
     text = os.environ.get(VARIABLE, "")
     if text and not text.isdecimal():
         log.warning("%s=%s is ignored; write a number of nodes, for example %d", VARIABLE, text, FEW_NODES)
@@ -49,7 +49,7 @@ class SessionReads(SessionReadsServicer):
     hub: Dispatcher
     others: Callable[[], Iterable[grpc.aio.Channel]]
     is_barred: Callable[[Node], bool]
-    few: int = field(default_factory=configured_few)
+    few: int = field(default_factory=configured_few_nodes)
 
     def __post_init__(self) -> None:
         self._local = LocalReads(self.hub.session_of, self.hub.clock)

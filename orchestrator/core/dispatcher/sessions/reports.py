@@ -45,7 +45,7 @@ def check_description(description: types.NodeDescription) -> None:
     for request in description.attachments:
         if not _CONTAINER_ID.fullmatch(request.container_id):  # others must not take it for a task or a service
             raise InvalidArgument(f"{request.container_id[:MAX_WORD]!r} is not the id of a standalone container")
-    for title, text in _words(description):
+    for title, text in _displayed_texts(description):
         if not is_word(text):
             raise InvalidArgument(f"the node's {title} {text[:MAX_WORD]!r} contains control characters; remove them")
 
@@ -61,7 +61,7 @@ def _drop_invalid_volumes(description: types.NodeDescription) -> None:
     description.missing_volumes[:] = list(filter(may_be_volume_name, description.missing_volumes))
 
 
-def _words(description: types.NodeDescription) -> Iterator[tuple[str, str]]:
+def _displayed_texts(description: types.NodeDescription) -> Iterator[tuple[str, str]]:
     """The texts of a description that commands show and other programs read."""
     yield "host name", description.hostname
     yield "system", f"{description.os} {description.architecture}"
@@ -87,7 +87,7 @@ def _words(description: types.NodeDescription) -> Iterator[tuple[str, str]]:
         yield "resource", " ".join((resource.kind, *resource.ids, *resource.aliases))
 
 
-def bounded(status: types.TaskStatus) -> types.TaskStatus:
+def shorten_status(status: types.TaskStatus) -> types.TaskStatus:
     """Returns the status, shortened if it is too large.
 
     Raises InvalidArgument if it is still too large after that.

@@ -18,7 +18,7 @@ NO_MANAGER = "this node is no manager any more; try another one"
 MAX_NAME = 200  # characters of a section's name or bytes of its digest; longer ones cannot match
 
 
-def wanted_of(interest: dispatcher.Interest) -> set[str]:
+def wanted_groups(interest: dispatcher.Interest) -> set[str]:
     """The names (`NETWORK/SERVICE`) of the large services whose endpoints the agent wants in full."""
     return {name[:MAX_NAME] for name in interest.services[:MAX_WANTED]}
 
@@ -42,7 +42,7 @@ class AgentSession:
     def __post_init__(self) -> None:
         self.take_volume_report(self.hello.volume_report)
         self.hello.ClearField("volume_report")
-        self.reader = SampleReader(self.node_id, wanted_of(self.hello.holdings.interest))
+        self.reader = SampleReader(self.node_id, wanted_groups(self.hello.holdings.interest))
         sections = self.hello.holdings.sections
         self.held = {name[:MAX_NAME]: sections[name][:MAX_NAME] for name in islice(sections, MAX_SECTIONS)}
         self.hello.ClearField("holdings")  # the leader gets the hello, and does not need them

@@ -74,13 +74,13 @@ class SettingsSource:
         return settings
 
 
-def is_sparse(snapshot: Snapshot) -> bool:
+def is_period_raised_by_swarm_size(snapshot: Snapshot) -> bool:
     """Whether heartbeats are rare only because the swarm is large, and not because the operator configured a long period."""
     configured = seconds_of(snapshot.cluster.spec.heartbeat_period) if snapshot.cluster is not None else 0.0
     return configured <= MINIMUM_PERIOD < heartbeat_period(len(snapshot.nodes))
 
 
-def period_of(snapshot: Snapshot, election_timeout: float) -> float:
+def heartbeat_period_for(snapshot: Snapshot, election_timeout: float) -> float:
     """The heartbeat period in seconds for the cluster's size and spec.
 
     It is at least the election timeout, because a manager without a leader ends its sessions after two periods.

@@ -14,7 +14,7 @@ from swarm.basics.errors import ResourceExhausted
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.dispatcher.sessions.reports import bounded
+from orchestrator.core.dispatcher.sessions.reports import shorten_status
 from orchestrator.core.store import SetTaskStatus, Snapshot, states
 
 MAXIMUM_PENDING = 100_000  # tasks with a waiting status: about 30 MB
@@ -68,7 +68,7 @@ class StatusQueue:
                 f"{len(self._pending)} task statuses wait to be committed; this manager takes more when they are"
             )
         for update in updates:
-            self._merge(update.task_id, node_id, bounded(update.status))
+            self._merge(update.task_id, node_id, shorten_status(update.status))
         self._sequences[reporter] = max(sequence, self._sequences.get(reporter, 0))
 
     def _merge(self, task_id: str, node_id: str, status: types.TaskStatus) -> None:
@@ -79,7 +79,7 @@ class StatusQueue:
     def take(self) -> StatusBatch:
         """Removes and returns the next batch. Only a batch that empties the queue acknowledges reports."""
         self._numbers += 1
-        fitting = self._fitting()
+        fitting = self._next_batch_size()
         if fitting == len(self._pending):
             batch = StatusBatch(self._numbers, self._pending, self._sequences)
             self._pending, self._sequences = {}, {}
@@ -87,7 +87,7 @@ class StatusQueue:
         chosen = list(islice(self._pending, fitting))
         return StatusBatch(self._numbers, {key: self._pending.pop(key) for key in chosen})
 
-    def _fitting(self) -> int:
+    def _next_batch_size(self) -> int:
         """How many of the oldest statuses fit into a batch. At least one."""
         size = number = 0
         for status in islice(self._pending.values(), MAXIMUM_BATCH):

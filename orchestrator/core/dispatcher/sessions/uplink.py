@@ -51,14 +51,14 @@ class Uplink(Protocol):
         """Signals that the status queue is not empty."""
 
 
-async def for_leadership(
+async def run_until_leadership_changes(
     known: Leadership, work: Coroutine[Any, Any, None] | None, current: Callable[[], Leadership], changed: asyncio.Event
 ) -> None:
     """Runs `work` until the leadership differs from `known`, then cancels it.
 
     If `work` fails first, its error is raised. If it returns first, this function returns after at most RETRY seconds.
     """
-    another = asyncio.create_task(_leadership_change(known, current, changed))
+    another = asyncio.create_task(_wait_for_leadership_change(known, current, changed))
     running = [asyncio.create_task(work)] if work is not None else []
     try:
         await asyncio.wait({another, *running}, return_when=asyncio.FIRST_COMPLETED)
@@ -69,7 +69,9 @@ async def for_leadership(
         await cancel_and_wait(another, *running)
 
 
-async def _leadership_change(known: Leadership, current: Callable[[], Leadership], changed: asyncio.Event) -> None:
+async def _wait_for_leadership_change(
+    known: Leadership, current: Callable[[], Leadership], changed: asyncio.Event
+) -> None:
     while True:
         now = current()
         if (now.leader_id, now.is_leader and now.ready) != (known.leader_id, known.is_leader and known.ready):

@@ -46,17 +46,17 @@ def _hash(token: str) -> bytes:
     return hashlib.sha256(token.encode()).digest()
 
 
-def owner(snapshot: Snapshot, credential: Credential | None, now: float) -> User | None:
+def user_of_credential(snapshot: Snapshot, credential: Credential | None, now: float) -> User | None:
     """The credential's user. None if the credential has expired, or if the user was removed."""
     if credential is None or seconds_of(credential.expires_at) <= now:
         return None
     return snapshot.table(kinds.USER).get(credential.user_id)
 
 
-def proven_by(snapshot: Snapshot, token: str, now: float) -> tuple[User, Credential]:
+def verify_token(snapshot: Snapshot, token: str, now: float) -> tuple[User, Credential]:
     """The user and the valid credential that the token proves. Raises Unauthenticated."""
     credential = snapshot.table(kinds.CREDENTIAL).get(token[:ID_LENGTH])
-    user = owner(snapshot, credential, now)
+    user = user_of_credential(snapshot, credential, now)
     if credential is None or user is None or not hmac.compare_digest(credential.secret_hash, _hash(token)):
         raise Unauthenticated(
             "the invitation or token was used already, has expired or was revoked; ask an administrator for a new one"
@@ -66,7 +66,7 @@ def proven_by(snapshot: Snapshot, token: str, now: float) -> tuple[User, Credent
 
 def valid_credentials(snapshot: Snapshot, now: float) -> list[Credential]:
     """The credentials that still let a user in, in the order in which they expire."""
-    valid = (each for each in snapshot.table(kinds.CREDENTIAL) if owner(snapshot, each, now))
+    valid = (each for each in snapshot.table(kinds.CREDENTIAL) if user_of_credential(snapshot, each, now))
     return sorted(valid, key=lambda each: (seconds_of(each.expires_at), each.id))
 
 
@@ -74,11 +74,13 @@ def add(snapshot: Snapshot, new: Credential, now: float) -> list[Change]:
     """The changes that store a new credential, and remove expired ones.
 
     If the user would have more than MAX_PER_TYPE of this type, those that expire first are ended."""
-    telling = {each.id for _, own in _by_user(snapshot) for each in (_newest(own), max(own, key=_login_time))}
+    telling = {
+        each.id for _, own in _by_user(snapshot) for each in (_newest_credential(own), max(own, key=_login_time))
+    }
     useless = [
         Remove(kinds.CREDENTIAL, each.id)
         for each in snapshot.table(kinds.CREDENTIAL)
-        if not owner(snapshot, each, now) and seconds_of(each.kept_until) <= now and each.id not in telling
+        if not user_of_credential(snapshot, each, now) and seconds_of(each.kept_until) <= now and each.id not in telling
     ]
     alike = [each for each in valid_credentials(snapshot, now) if (each.user_id, each.type) == (new.user_id, new.type)]
     return [*useless[:MAX_SWEPT], *map(end, alike[: 1 - MAX_PER_TYPE]), Create(new)]
@@ -98,13 +100,13 @@ def end_all(snapshot: Snapshot) -> list[Change]:
     return [end(each) for each in snapshot.table(kinds.CREDENTIAL) if each.HasField("expires_at")]
 
 
-def hold(snapshot: Snapshot, session_id: str, now: float) -> Change:
+def guard_against_revocation(snapshot: Snapshot, session_id: str, now: float) -> Change:
     """A change that rewrites the session as it is.
 
     It conflicts with a simultaneous `end` of the session, so a session cannot create a login link while it is being
     revoked. Raises Unauthenticated."""
     session = snapshot.table(kinds.CREDENTIAL).get(session_id)
-    if session is None or not owner(snapshot, session, now):
+    if session is None or not user_of_credential(snapshot, session, now):
         raise Unauthenticated(f"your session has ended; {LOG_IN_AGAIN}")
     return Update(copy_of(session))
 
@@ -114,7 +116,7 @@ def after_use(credential: Credential, now: float) -> Credential:
 
     A session gets a later expiry. A token gets the time of its use."""
     if credential.type != Credential.TOKEN:
-        return extended(credential, now)
+        return extend_session(credential, now)
     if now < seconds_of(credential.used_at) + USE_PRECISION:
         return credential
     used = copy_of(credential)
@@ -122,7 +124,7 @@ def after_use(credential: Credential, now: float) -> Credential:
     return used
 
 
-def extended(credential: Credential, now: float) -> Credential:
+def extend_session(credential: Credential, now: float) -> Credential:
     """The session with its expiry moved to IDLE_TIMEOUT from now, but not beyond its `ends_at`.
 
     It returns the same object if the expiry would move by less than a day, or if the credential is no session."""
@@ -138,7 +140,7 @@ def access_of_users(snapshot: Snapshot, now: float) -> dict[str, Access]:
     """The valid kinds of credentials and the last login of each user, by user id. Leaves out users without credentials."""
     found = {}
     for user_id, own in _by_user(snapshot):
-        newest, last_login = _newest(own), max(map(_login_time, own))
+        newest, last_login = _newest_credential(own), max(map(_login_time, own))
         found[user_id] = Access(
             valid=sorted({each.type for each in own if seconds_of(each.expires_at) > now}),
             expired=newest.type if 0 < seconds_of(newest.expires_at) <= now else Credential.TYPE_UNSPECIFIED,
@@ -155,7 +157,7 @@ def _by_user(snapshot: Snapshot) -> Iterator[tuple[str, list[Credential]]]:
     return (pair for pair in found.items() if pair[0] in snapshot.table(kinds.USER))
 
 
-def _newest(own: Sequence[Credential]) -> Credential:
+def _newest_credential(own: Sequence[Credential]) -> Credential:
     return max(own, key=lambda each: (each.meta.created_index, each.id))
 
 

@@ -20,7 +20,7 @@ from swarm.v1.users_pb2 import Credential, IdentityProvider, JobTrust, ProviderA
 
 from orchestrator.core.identity.users import credentials
 from orchestrator.core.identity.users.credentials import DAY, HOUR, IDLE_TIMEOUT, JOB_VALIDITY, new_credential
-from orchestrator.core.identity.users.rights import granted, users_of
+from orchestrator.core.identity.users.rights import granted_rights, users_of
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, kinds
 from orchestrator.validation.users import NAME_CHARACTERS, check_user_name
 
@@ -37,11 +37,11 @@ class Login(NamedTuple):
     how: str  # for the audit log; empty for a renewal
 
 
-def by_token(snapshot: Snapshot, shown: str, token: str, now: float) -> Login:
+def log_in_by_token(snapshot: Snapshot, shown: str, token: str, now: float) -> Login:
     """Logs a user in with `shown`: the token of an invitation, of a session, or an API token.
 
     Raises Unauthenticated."""
-    user, credential = credentials.proven_by(snapshot, shown, now)
+    user, credential = credentials.verify_token(snapshot, shown, now)
     if credential.type == Credential.INVITATION:
         session = new_credential(token, user, Credential.SESSION, now + IDLE_TIMEOUT, seconds_of(credential.ends_at))
         changes = [credentials.end(credential), *credentials.add(snapshot, session, now)]
@@ -51,13 +51,13 @@ def by_token(snapshot: Snapshot, shown: str, token: str, now: float) -> Login:
     return Login(user, session, shown, [] if session is credential else [Update(session)], how)
 
 
-def by_attempt(snapshot: Snapshot, shown: str, attempt: str, now: float) -> Login:
+def log_in_idempotently(snapshot: Snapshot, shown: str, attempt: str, now: float) -> Login:
     """Like `log_in_by_token`, but the client can safely retry: the same secret `attempt` gets the same session.
 
     Raises Unauthenticated."""
     token = _id_from(["id", shown, attempt]) + _id_from(["secret", shown, attempt])
     is_repeat = token[:ID_LENGTH] in snapshot.table(kinds.CREDENTIAL)
-    return by_token(snapshot, token if is_repeat else shown, token, now)
+    return log_in_by_token(snapshot, token if is_repeat else shown, token, now)
 
 
 def groups_claim(provider: IdentityProvider) -> str:
@@ -116,7 +116,7 @@ def lock_out(snapshot: Snapshot, user: User) -> list[Change]:
     return [Update(changed), *map(credentials.end, own)]
 
 
-def by_provider(snapshot: Snapshot, provider: IdentityProvider, claims: Claims, token: str, now: float) -> Login:
+def log_in_by_provider(snapshot: Snapshot, provider: IdentityProvider, claims: Claims, token: str, now: float) -> Login:
     """Logs a user in with the claims of an identity provider, and creates the user at the first login.
 
     Raises PermissionDenied if the user would have no rights."""
@@ -126,7 +126,7 @@ def by_provider(snapshot: Snapshot, provider: IdentityProvider, claims: Claims, 
         name = _free_name(snapshot, provider, claims)
         user = User(id=_id_from(token), spec=UserSpec(name=name), account=_account(provider, claims))
         created.append(Create(user))
-    if not any(each.admin or each.viewer or each.teams for each in granted(snapshot, user)):
+    if not any(each.admin or each.viewer or each.teams for each in granted_rights(snapshot, user)):
         reason = _why_no_rights(provider, claims)
         raise PermissionDenied(
             f'{user.spec.name!r} {reason}; ask an administrator to check the groups of provider "{provider.spec.name}"'
@@ -165,9 +165,9 @@ def _free_name(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -
     return f"{name}-{_id_from([provider.id, claims['sub']])[-6:]}"
 
 
-def trusting(snapshot: Snapshot, claims: Claims) -> User:
+def user_for_job(snapshot: Snapshot, claims: Claims) -> User:
     """The user that a CI job with these claims logs in as. Raises Unauthenticated."""
-    users = _all_trusting(snapshot, claims)
+    users = _users_trusting_job(snapshot, claims)
     if not users:
         raise Unauthenticated(
             "no user trusts the issuer and the claims of this job's token; the leader's log says what differs"
@@ -177,15 +177,15 @@ def trusting(snapshot: Snapshot, claims: Claims) -> User:
     return users[0]
 
 
-def _all_trusting(snapshot: Snapshot, claims: Claims) -> list[User]:
+def _users_trusting_job(snapshot: Snapshot, claims: Claims) -> list[User]:
     return [user for user in snapshot.table(kinds.USER) if not user.spec.disabled and _trusts(user.spec.jobs, claims)]
 
 
 def _trusts(trust: JobTrust, claims: Claims) -> bool:
-    return bool(trust.issuer) and claims.get("iss") == trust.issuer and not _differing(trust, claims)
+    return bool(trust.issuer) and claims.get("iss") == trust.issuer and not _mismatched_claims(trust, claims)
 
 
-def _differing(trust: JobTrust, claims: Claims) -> list[str]:
+def _mismatched_claims(trust: JobTrust, claims: Claims) -> list[str]:
     return sorted(name for name in trust.claims if name not in claims or not _matches(claims[name], trust.claims[name]))
 
 
@@ -193,16 +193,16 @@ def why_untrusted(snapshot: Snapshot, claims: Claims) -> str:
     """Compares a job's claims with those of the closest user. Empty if exactly one user trusts them.
 
     Only administrators may see the result, because anybody can send a token."""
-    if len(names := sorted(user.spec.name for user in _all_trusting(snapshot, claims))) > 1:
+    if len(names := sorted(user.spec.name for user in _users_trusting_job(snapshot, claims))) > 1:
         return f"several users trust it ({some_of(names)}); change their --job-claim so that each job matches only one"
     issuer = claims.get("iss")
     specs = [user.spec for user in snapshot.table(kinds.USER) if issuer and user.spec.jobs.issuer == issuer]
     if not specs:
         return f"no user has the --job-issuer {_quoted(issuer)}"
-    closest = min(specs, key=lambda spec: (len(_differing(spec.jobs, claims)), spec.disabled, spec.name))
+    closest = min(specs, key=lambda spec: (len(_mismatched_claims(spec.jobs, claims)), spec.disabled, spec.name))
     differences = [
         f"{name}={closest.jobs.claims[name]!r}, but the token has {_quoted(claims[name]) if name in claims else 'none'}"
-        for name in _differing(closest.jobs, claims)
+        for name in _mismatched_claims(closest.jobs, claims)
     ]
     if differences:
         return f"user {closest.name!r} needs {'; '.join(differences)}"
@@ -214,12 +214,12 @@ def _matches(value: Any, pattern: str) -> bool:
     return fnmatchcase(value if isinstance(value, str) else json.dumps(value), re.sub(r"[?\[]", r"[\g<0>]", pattern))
 
 
-def by_job(snapshot: Snapshot, claims: Claims, token: str, now: float) -> Login:
+def log_in_job(snapshot: Snapshot, claims: Claims, token: str, now: float) -> Login:
     """Logs a CI job in with the claims of its OIDC token.
 
     Raises Unauthenticated. The session's id is a hash of the claims, so a token works only once, even if it is encoded
     differently."""
-    user, session_id = trusting(snapshot, claims), _id_from(claims)
+    user, session_id = user_for_job(snapshot, claims), _id_from(claims)
     if session_id in snapshot.table(kinds.CREDENTIAL):
         raise Unauthenticated("the job's token was used already; request a new one for each login")
     if not claims["exp"] < now + MAX_JOB_TOKEN_VALIDITY:

@@ -123,7 +123,7 @@ class Issuer:
         return IssuerFailure(f"the issuer {self.url} {problem}")
 
 
-async def problem_of(spec: IdentityProviderSpec) -> str:
+async def find_issuer_problem(spec: IdentityProviderSpec) -> str:
     """Checks the issuer's settings and keys, and says why no login could work. Empty if it finds no problem."""
     try:
         issuer = await Issuer.discover(spec.issuer, spec.ca_pem)
@@ -203,7 +203,7 @@ def _client(spec: IdentityProviderSpec, *, device: bool) -> _Client:
     return _Client(spec.client_id, spec.client_secret, device)
 
 
-def _proofs(client: _Client, methods: object) -> list[tuple[Json, str]]:
+def _client_auth_options(client: _Client, methods: object) -> list[tuple[Json, str]]:
     """The ways in which the client can authenticate, in the order in which to try them.
 
     Each is a pair of form fields and an `Authorization` header. A provider lists the methods of all its clients, and
@@ -226,7 +226,9 @@ def _proofs(client: _Client, methods: object) -> list[tuple[Json, str]]:
 async def _post(issuer: Issuer, client: _Client, endpoint: str, form: Json) -> Json:
     """Sends a form with the client's credentials. If the provider refuses each way to send them, returns its first error."""
     refusals = []
-    for fields, authorization in _proofs(client, issuer.settings.get("token_endpoint_auth_methods_supported")):
+    for fields, authorization in _client_auth_options(
+        client, issuer.settings.get("token_endpoint_auth_methods_supported")
+    ):
         response = await issuer.request(issuer.endpoint(endpoint), form | fields, authorization)
         if response.get("error") not in _CLIENT_ERRORS:
             return response

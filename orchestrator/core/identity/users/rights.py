@@ -5,14 +5,14 @@ from swarm.identity.peers import JOINING_GRACE, LOG_IN_AGAIN, Peer, Role
 from swarm.identity.users import holding, rights_of
 from swarm.v1.users_pb2 import Identity, IdentityProvider, Rights, User
 
-from orchestrator.core.identity.users.credentials import owner
+from orchestrator.core.identity.users.credentials import user_of_credential
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.teams.sources import USER_PREFIX, with_source_rights
 
 MAX_BEHIND = 10.0  # seconds; enough for an election
 
 
-def granted(snapshot: Snapshot, user: User) -> list[Rights]:
+def granted_rights(snapshot: Snapshot, user: User) -> list[Rights]:
     """The user's own rights, and those of the user's groups at the identity provider."""
     provider = snapshot.table(kinds.PROVIDER).get(user.account.provider_id)
     if provider is None:
@@ -32,10 +32,10 @@ def with_rights(snapshot: Snapshot, peer: Peer, now: float) -> Peer:
     credential = snapshot.table(kinds.CREDENTIAL).get(peer.session)
     if credential is None and snapshot.index < peer.session_index and now < peer.issued_at + JOINING_GRACE:
         raise Unavailable("this manager has not received your login yet; try again")
-    user = owner(snapshot, credential, now)
+    user = user_of_credential(snapshot, credential, now)
     if user is None or user.spec.disabled:
         raise Unauthenticated(f"the session of {peer.name!r} has ended; {LOG_IN_AGAIN}")
-    return holding(peer, granted(snapshot, user))
+    return holding(peer, granted_rights(snapshot, user))
 
 
 def check_rights_are_current(peer: Peer, seconds_behind: float) -> None:

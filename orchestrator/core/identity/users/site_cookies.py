@@ -15,8 +15,8 @@ from swarm.v1.console_pb2 import CreateSiteCodeRequest, RedeemSiteCodeRequest
 from swarm.v1.proxy_pb2 import ProxyLogin
 from swarm.v1.users_pb2 import Credential, SiteCookie
 
-from orchestrator.core.identity.users.rights import granted
-from orchestrator.core.queries.clone_guards import as_served
+from orchestrator.core.identity.users.rights import granted_rights
+from orchestrator.core.queries.clone_guards import spec_with_served_routes
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds
 
 CODE_SECONDS = 60
@@ -35,7 +35,7 @@ def add_code(snapshot: Snapshot, request: CreateSiteCodeRequest, code: str, now:
     if not re.fullmatch(r"[a-z0-9._-]{1,253}", host):
         raise InvalidArgument("the host is not a domain")
     session = _session_of(snapshot, code)
-    teams, admitted = _login_of(snapshot, session).teams, _admitted_at(snapshot, host)
+    teams, admitted = _login_of(snapshot, session).teams, _admitted_teams(snapshot, host)
     if not admitted or (ADMINS not in teams and admitted.isdisjoint(teams)):
         raise PermissionDenied(f"your teams may not open {host}; ask an administrator")
     cookies = [each for each in session.site_cookies if seconds_of(each.expires_at) > now]
@@ -88,16 +88,18 @@ def _login_of(snapshot: Snapshot, session: Credential) -> ProxyLogin:
     user = snapshot.table(kinds.USER).get(session.user_id)
     if user is None or user.spec.disabled:
         return ProxyLogin()
-    rights = granted(snapshot, user)
+    rights = granted_rights(snapshot, user)
     teams = {ADMINS} if any(each.admin for each in rights) else {one.team for each in rights for one in each.teams}
     return ProxyLogin(id=session.id, user=user.spec.name, teams=sorted(teams))
 
 
-def _admitted_at(snapshot: Snapshot, host: str) -> set[str]:
+def _admitted_teams(snapshot: Snapshot, host: str) -> set[str]:
     """The teams that may open a host: the values of `login` in the routes that serve it."""
     domain = host if snapshot.services.with_domain(host) else WILDCARD + host.partition(".")[2]
     routes = (
-        route for service in snapshot.services.with_domain(domain) for route in as_served(snapshot, service.spec).routes
+        route
+        for service in snapshot.services.with_domain(domain)
+        for route in spec_with_served_routes(snapshot, service.spec).routes
     )
     return {route.login for route in routes if route.login and route.domain == domain}
 

@@ -97,10 +97,10 @@ def check_no_members(snapshot: Snapshot, team: Team) -> None:
         )
     for provider in snapshot.table(kinds.PROVIDER):
         if name in _teams(provider.spec):
-            raise InUse(f'a group is mapped to team "{name}"; run `{_to_unmap(provider.spec, name)}` first')
+            raise InUse(f'a group is mapped to team "{name}"; run `{_unmap_command(provider.spec, name)}` first')
 
 
-def _to_unmap(spec: IdentityProviderSpec, team: str) -> str:
+def _unmap_command(spec: IdentityProviderSpec, team: str) -> str:
     """The command that removes the team from the groups of a provider.
 
     `--group-rm` removes all rights of a group, so the command grants the other ones again."""

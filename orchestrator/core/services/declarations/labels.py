@@ -12,7 +12,7 @@ from swarm.v1.types_pb2 import ServiceSpec
 _SWITCHES = (SINGLETON_LABEL, DATABASE_LABEL, SNAPSHOT_LABEL)
 
 
-def check_switches(spec: ServiceSpec, known: ServiceSpec) -> None:
+def check_boolean_labels(spec: ServiceSpec, known: ServiceSpec) -> None:
     """Raises InvalidArgument if a boolean label gets a value other than true or false. That would end a protection.
 
     `known` is the stored spec, or empty. `gate.admit` does not call this, because the rollback of a stack must still be

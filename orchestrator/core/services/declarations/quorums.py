@@ -18,14 +18,14 @@ def check_failover(snapshot: Snapshot, changes: Collection[Change]) -> None:
 
     It takes a whole transaction, because a deployment may turn the failover off and add the label at once."""
     written = [each.object for each in changes if isinstance(each, Create | Update)]
-    if not any(map(_matters, written)):
+    if not any(map(_has_failover_or_quorum, written)):
         return
     known = set(_refusals(snapshot))
     if new := [each for each in _refusals(snapshot.with_changes(changes)) if each not in known]:
         raise FailedPrecondition(new[0])
 
 
-def _matters(written: object) -> bool:
+def _has_failover_or_quorum(written: object) -> bool:
     if isinstance(written, Volume):
         return written.spec.copies.HasField("failover")
     return isinstance(written, Service) and quorum_of(written.spec) is not None
@@ -38,7 +38,7 @@ def _refusals(snapshot: Snapshot) -> Iterator[str]:
 
 def health_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
     """Warns if a member of a quorum has no health check, when it is new or gets new tasks."""
-    if _is_unchecked(new) and (not _is_unchecked(old) or old.task != new.task):
+    if _is_member_without_check(new) and (not _is_member_without_check(old) or old.task != new.task):
         yield (
             f'service "{new.name}" has the label {QUORUM_LABEL}, but no health check. Unless its image has one, the next '
             "member can stop before this one has caught up; add a readiness check (x-readiness, --ready-cmd) that passes "
@@ -46,6 +46,6 @@ def health_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
         )
 
 
-def _is_unchecked(spec: ServiceSpec) -> bool:
+def _is_member_without_check(spec: ServiceSpec) -> bool:
     container = spec.task.container
     return bool(quorum_of(spec)) and not (is_job(spec) or has_check(container.health) or has_check(container.readiness))

@@ -13,7 +13,7 @@ from swarm.specs.storage.backups import left_behind, read_back_of
 from swarm.v1.types_pb2 import NODE_STATE_READY, BackupStatus, Cluster, ReadBack
 
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.backups.schedule import Subject, obstacle
+from orchestrator.core.volumes.backups.schedule import Subject, why_backup_cannot_start
 
 PARTS = 30
 DEFAULT_PERIOD = 30 * 24 * 3600.0  # seconds
@@ -39,7 +39,7 @@ def can_read(snapshot: Snapshot, subject: Subject) -> bool:
 
     A volume's primary node verifies the backups of that volume. The leader verifies those of the swarm's state."""
     has_backups = subject.backup.stored_in == subject.spec.backups.target
-    if not interval_of(snapshot.cluster) or not has_backups or obstacle(snapshot, subject):
+    if not interval_of(snapshot.cluster) or not has_backups or why_backup_cannot_start(snapshot, subject):
         return False
     if isinstance(subject, Cluster):
         return True
@@ -58,7 +58,9 @@ def is_due(progress: ReadBack, interval: float, now: float) -> bool:
     return rested < 0 or (is_planned and rested >= interval / 2)
 
 
-def after_result(progress: ReadBack, damage: ReadBack.Damage.ValueType, interval: float, now: float) -> ReadBack:
+def progress_after_result(
+    progress: ReadBack, damage: ReadBack.Damage.ValueType, interval: float, now: float
+) -> ReadBack:
     """The progress of a repository's verification after one more part was read. A damaged part is read again."""
     # At double speed, a backlog of half a period lasts for one pass over all parts. A longer one would only repeat them.
     planned = max(_planned_at(progress, now), now - interval * PARTS / 2)
@@ -72,7 +74,7 @@ def after_result(progress: ReadBack, damage: ReadBack.Damage.ValueType, interval
     return after
 
 
-def after_failure(progress: ReadBack, problem: str, now: float) -> ReadBack:
+def progress_after_failure(progress: ReadBack, problem: str, now: float) -> ReadBack:
     """The progress of a repository's verification after a read gave no result. That says nothing about damage."""
     failed = deepcopy(progress)
     failed.planned_at.CopyFrom(timestamp(_planned_at(progress, now)))
@@ -86,7 +88,7 @@ def _planned_at(progress: ReadBack, now: float) -> float:
     return min(seconds_of(progress.planned_at) or now, now)
 
 
-def record(status: BackupStatus, progress: ReadBack) -> None:
+def store_progress(status: BackupStatus, progress: ReadBack) -> None:
     """Stores `progress` in `status`. The progress of other backup targets stays there only if they are damaged."""
     damaged = [each for each in status.read_backs if each.damage and each.target != progress.target]
     kept = deepcopy([*damaged[-KEPT_DAMAGED:], progress])

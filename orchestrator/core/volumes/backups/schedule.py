@@ -26,7 +26,7 @@ from orchestrator.core.queries.restores import are_backups_read
 from orchestrator.core.queries.standby import ON_STANDBY, is_on_standby
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.contents import awaited_node
-from orchestrator.core.volumes.homes import is_lost, report_of, where_lost
+from orchestrator.core.volumes.homes import describe_loss, is_lost, report_of
 from orchestrator.stacks.states import has_served
 
 RETRY = 300.0  # seconds after a failed backup
@@ -36,7 +36,7 @@ IMAGES_TIMEOUT = 300.0  # seconds after a restore in which nodes report that the
 Subject = Volume | Cluster
 
 
-def subjects(snapshot: Snapshot) -> Iterator[Subject]:
+def backup_subjects(snapshot: Snapshot) -> Iterator[Subject]:
     """Everything that has scheduled backups: the swarm's own state, and volumes."""
     if snapshot.cluster is not None and snapshot.cluster.spec.backups.target:
         yield snapshot.cluster
@@ -58,7 +58,7 @@ def planned_at(snapshot: Snapshot, subject: Subject) -> float:
     plan, status = subject.spec.backups, subject.backup
     if (status.plan, status.secret_id, status.served) != (plan, secret_id(snapshot, plan), status.requested):
         return 0.0
-    return _planned(plan.schedule or SCHEDULE, seconds_of(status.attempted_at))
+    return _next_scheduled_time(plan.schedule or SCHEDULE, seconds_of(status.attempted_at))
 
 
 def _unplanned_at(snapshot: Snapshot, subject: Subject) -> float:
@@ -72,11 +72,11 @@ def _unplanned_at(snapshot: Snapshot, subject: Subject) -> float:
     if not (status.incomplete or status.HasField("complete_at")):
         return 0.0  # an earlier release made the newest backup, by default without images
     retry = last + min(RETRY * 2.0 ** min(status.incomplete - 1, 10), MAX_RETRY) if status.incomplete else math.inf
-    began, served = _begun_at(status), max(_served_at(snapshot), default=0.0)
+    began, served = _begun_at(status), max(_served_release_times(snapshot), default=0.0)
     return min(retry, max(math.ceil(served), last + REST_FACTOR * (last - began))) if served > began else retry
 
 
-def _served_at(snapshot: Snapshot) -> Iterator[float]:
+def _served_release_times(snapshot: Snapshot) -> Iterator[float]:
     """Yields the time of the last change of each successful release. Leaves out the releases of clones."""
     for stack in snapshot.table(kinds.STACK):
         if not stack.HasField("copy"):
@@ -88,7 +88,7 @@ def is_state_outdated(snapshot: Snapshot, cluster: Cluster) -> bool:
     """Whether a release, revision, secret or config is newer than the last backup of the swarm's state."""
     specs: Iterable[ServiceRevision | Secret | Config]
     specs = chain(snapshot.revisions, snapshot.table(kinds.SECRET), snapshot.table(kinds.CONFIG))
-    times = chain(_served_at(snapshot), (seconds_of(each.meta.created_at) for each in specs))
+    times = chain(_served_release_times(snapshot), (seconds_of(each.meta.created_at) for each in specs))
     return bool(cluster.spec.backups.target) and max(times, default=0.0) > _begun_at(cluster.backup)
 
 
@@ -98,11 +98,11 @@ def _begun_at(status: BackupStatus) -> float:
 
 
 @lru_cache(maxsize=4096)
-def _planned(schedule: str, after: float) -> float:
+def _next_scheduled_time(schedule: str, after: float) -> float:
     return next_firing(schedule, "", after) or math.inf
 
 
-def obstacle(snapshot: Snapshot, subject: Subject) -> str:
+def why_backup_cannot_start(snapshot: Snapshot, subject: Subject) -> str:
     """Why no backup can begin now. Empty if one can."""
     if is_on_standby(snapshot.cluster):
         return ON_STANDBY
@@ -110,7 +110,7 @@ def obstacle(snapshot: Snapshot, subject: Subject) -> str:
         return ""
     primary = subject.home
     if primary.node_id and is_lost(snapshot, subject):
-        return f"it {where_lost(snapshot, subject)}"
+        return f"it {describe_loss(snapshot, subject)}"
     if primary.conflict or awaited_node(snapshot) is not None:
         return f"it may not have the newest contents; `{swarmctl('status')}` says more"
     held = report_of(snapshot.nodes.get(primary.node_id), subject)
@@ -130,7 +130,7 @@ def repository(snapshot: Snapshot, plan: BackupPlan, volume: str = "") -> Backup
     return BackupRepository(plan=plan, volume=volume, secret=secret.spec.data, cluster_id=cluster_id)
 
 
-def spared(status: BackupStatus, target: str) -> list[BackupSet]:
+def protected_backups(status: BackupStatus, target: str) -> list[BackupSet]:
     """The backups that the retention never removes: the last verified one, and the one that is being verified."""
     progress = read_back_of(status, target)
     return [BackupSet(at=at) for at in (progress.verified_at, progress.candidate_at) if at.seconds]
@@ -144,7 +144,7 @@ def repository_of(snapshot: Snapshot, subject: Subject) -> BackupRepository:
     found = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
     found.has_backups = subject.backup.stored_in == found.plan.target
     found.is_damaged = bool(read_back_of(subject.backup, found.plan.target).damage)
-    found.kept_sets.extend(spared(subject.backup, found.plan.target))
+    found.kept_sets.extend(protected_backups(subject.backup, found.plan.target))
     if are_backups_read(snapshot, found.volume):
         found.plan.keep_last = MAX_KEPT
     return found

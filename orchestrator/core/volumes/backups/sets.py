@@ -19,7 +19,7 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.restores import is_half_restored
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.backups.dates import backed_up_at
-from orchestrator.core.volumes.backups.schedule import due_at, obstacle, planned_at
+from orchestrator.core.volumes.backups.schedule import due_at, planned_at, why_backup_cannot_start
 from orchestrator.core.volumes.contents import candidates
 from orchestrator.core.volumes.homes import users_of
 from orchestrator.core.volumes.members import volumes_by_quorum
@@ -56,23 +56,29 @@ def owner_of(snapshot: Snapshot, volume: Volume) -> BackupOwner:
 
 
 def volumes_with_backups(snapshot: Snapshot, stack: str) -> list[Volume]:
-    return [each for each in _backed_up(snapshot) if owner_of(snapshot, each) == BackupOwner(stack, is_stack=True)]
+    return [
+        each
+        for each in _volumes_with_backup_target(snapshot)
+        if owner_of(snapshot, each) == BackupOwner(stack, is_stack=True)
+    ]
 
 
-def groups(snapshot: Snapshot) -> Iterator[tuple[BackupOwner, list[Volume]]]:
+def backup_groups(snapshot: Snapshot) -> Iterator[tuple[BackupOwner, list[Volume]]]:
     """The volumes that are backed up together, with their owner. Leaves out the volumes that have no data yet."""
     found: dict[tuple[BackupOwner, str], list[Volume]] = defaultdict(list)
-    schedules = {each.spec.name: each.spec.backups.schedule or SCHEDULE for each in _backed_up(snapshot)}
+    schedules = {
+        each.spec.name: each.spec.backups.schedule or SCHEDULE for each in _volumes_with_backup_target(snapshot)
+    }
     for names in volumes_by_quorum(snapshot).values():
         if members := sorted(names & schedules.keys()):
             schedules |= dict.fromkeys(members, schedules[members[0]])
-    for volume in _backed_up(snapshot):
-        if _has_data(snapshot, volume) or not obstacle(snapshot, volume):
+    for volume in _volumes_with_backup_target(snapshot):
+        if _has_data(snapshot, volume) or not why_backup_cannot_start(snapshot, volume):
             found[owner_of(snapshot, volume), schedules[volume.spec.name]].append(volume)
     return ((owner, volumes) for (owner, _), volumes in found.items())
 
 
-def last_complete(volumes: Sequence[Volume], now: float) -> float:
+def last_complete_set_at(volumes: Sequence[Volume], now: float) -> float:
     """The wall-clock time of the newest backup set with all these volumes, or 0. For one volume, any backup will do."""
     if len(volumes) == 1:
         return backed_up_at(volumes[0].backup, now)
@@ -84,14 +90,14 @@ def last_complete(volumes: Sequence[Volume], now: float) -> float:
 
 def due_sets(snapshot: Snapshot, now: float) -> Iterator[DueSet]:
     """The sets of volumes whose backup is due. `now` is the wall-clock time."""
-    due = [each for each in _backed_up(snapshot) if due_at(snapshot, each) <= now]
-    if not due and not any(map(_awaits_set, _backed_up(snapshot))):
+    due = [each for each in _volumes_with_backup_target(snapshot) if due_at(snapshot, each) <= now]
+    if not due and not any(map(_awaits_set, _volumes_with_backup_target(snapshot))):
         return
-    for owner, volumes in groups(snapshot):
+    for owner, volumes in backup_groups(snapshot):
         stack = owner.name if owner.is_stack else ""
         if _is_changing(snapshot, stack, now):
             continue
-        able = [each for each in volumes if not obstacle(snapshot, each)]
+        able = [each for each in volumes if not why_backup_cannot_start(snapshot, each)]
         is_partial = len(able) < len(volumes)
         has_recovered = not is_partial and any(map(_awaits_set, able)) and not any(each.backup.problem for each in able)
         if has_recovered or any(planned_at(snapshot, each) <= now for each in able):
@@ -106,7 +112,7 @@ def _has_data(snapshot: Snapshot, volume: Volume) -> bool:
     return is_known or any(not each.is_empty for each in candidates(snapshot, volume.spec.name))
 
 
-def _backed_up(snapshot: Snapshot) -> list[Volume]:
+def _volumes_with_backup_target(snapshot: Snapshot) -> list[Volume]:
     found = (each for each in snapshot.table(kinds.VOLUME) if each.spec.backups.target)
     return sorted(found, key=lambda volume: volume.spec.name)
 

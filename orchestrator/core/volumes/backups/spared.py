@@ -12,7 +12,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.specs.storage.backups import read_back_of
 from swarm.v1.types_pb2 import BackupStatus, ReadBack
 
-from orchestrator.core.volumes.backups.read_back import PARTS, is_due, record
+from orchestrator.core.volumes.backups.read_back import PARTS, is_due, store_progress
 
 
 def record_backup(status: BackupStatus, interval: float, now: float) -> None:
@@ -26,7 +26,7 @@ def record_backup(status: BackupStatus, interval: float, now: float) -> None:
         progress.ClearField("verified_at")
     elif not (progress.HasField("candidate_at") and has_begun):
         progress.candidate_at.CopyFrom(Timestamp(seconds=status.contents_at.seconds))
-    record(status, progress)
+    store_progress(status, progress)
 
 
 def count_part(progress: ReadBack, before: ReadBack) -> None:

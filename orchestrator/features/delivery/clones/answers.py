@@ -62,11 +62,11 @@ def routes_of(specs: Iterable[types.ServiceSpec]) -> dict[str, tuple[types.Servi
     return found
 
 
-def _due(snapshot: Snapshot, rehearsal: Release) -> Iterator[tuple[str, types.Service, types.RouteCheck]]:
+def _routes_to_check(snapshot: Snapshot, rehearsal: Release) -> Iterator[tuple[str, types.Service, types.RouteCheck]]:
     """Yields the routes of the version that has just started on the clone, each with the clone's service and its
     check."""
-    state, release = rehearsal.rehearsal, stages.awaited(snapshot, rehearsal)
-    if state.stage not in stages.STARTS or not (has_served(release) and is_finished(release)):
+    state, release = rehearsal.rehearsal, stages.awaited_release(snapshot, rehearsal)
+    if state.stage not in stages.START_STAGES or not (has_served(release) and is_finished(release)):
         return
     new = stages.new_specs(snapshot, rehearsal)
     exempt = {spec.name for spec in new if spec.no_route_check}
@@ -77,10 +77,10 @@ def _due(snapshot: Snapshot, rehearsal: Release) -> Iterator[tuple[str, types.Se
             yield route, service, check
 
 
-def questions(snapshot: Snapshot, rehearsal: Release) -> Iterator[RouteQuestion]:
+def route_questions(snapshot: Snapshot, rehearsal: Release) -> Iterator[RouteQuestion]:
     """Yields the HTTP requests, to the clone and to production, whose answers `judge_routes` needs now."""
     originals = routes_of(each.spec for each in services_of(snapshot, rehearsal.stack))
-    for route, service, check in _due(snapshot, rehearsal):
+    for route, service, check in _routes_to_check(snapshot, rehearsal):
         if route in originals and rehearsal.rehearsal.stage != Rehearsal.STAGE_ROLLBACK:
             spec, original_check = originals[route]
             if task := _serving_task(snapshot, spec.name):
@@ -89,12 +89,12 @@ def questions(snapshot: Snapshot, rehearsal: Release) -> Iterator[RouteQuestion]
             yield RouteQuestion(route, task, check)
 
 
-def verdicts(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int]) -> Iterator[RouteVerdict]:
+def judge_routes(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int]) -> Iterator[RouteVerdict]:
     """Judges the answer of each route that the current stage checks.
 
     `answers` has the HTTP status for each of the `route_questions`, or 0 if there was no answer."""
-    state, served_at = rehearsal.rehearsal, seconds_of(stages.awaited(snapshot, rehearsal).meta.updated_at)
-    for route, service, _ in _due(snapshot, rehearsal):
+    state, served_at = rehearsal.rehearsal, seconds_of(stages.awaited_release(snapshot, rehearsal).meta.updated_at)
+    for route, service, _ in _routes_to_check(snapshot, rehearsal):
         status, production = answers.get(route, 0), answers.get(route + _IN_PRODUCTION, 0)
         before = state.answers.get(route, 0)
         text = f"{route} answers with status {status}" if status else f"{route} does not answer"
@@ -107,16 +107,16 @@ def verdicts(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int])
         timeout = start_timeout(service.spec) or DEFAULT_START_TIMEOUT
         deadline = max(started_at + timeout, served_at + min(timeout, RECONNECT_TIMEOUT))
         yield RouteVerdict(
-            route, status, text, _rank(status) > _worst_allowed(state, production, before), deadline, task.id
+            route, status, text, _rank(status) > _worst_allowed_rank(state, production, before), deadline, task.id
         )
 
 
-def unready(snapshot: Snapshot, rehearsal: Release, now: float) -> Iterator[RouteVerdict]:
+def judge_unready_services(snapshot: Snapshot, rehearsal: Release, now: float) -> Iterator[RouteVerdict]:
     """Yields a verdict for each service of the clone that has not converged.
 
     A release judges only the services that it changes, but its migration may break the others."""
-    release = stages.awaited(snapshot, rehearsal)
-    if rehearsal.rehearsal.stage not in stages.STARTS or not has_served(release):
+    release = stages.awaited_release(snapshot, rehearsal)
+    if rehearsal.rehearsal.stage not in stages.START_STAGES or not has_served(release):
         return
     for service in services_of(snapshot, release.stack):
         progress = measure(snapshot, service, service.update_status, now)
@@ -126,7 +126,7 @@ def unready(snapshot: Snapshot, rehearsal: Release, now: float) -> Iterator[Rout
             yield RouteVerdict("", 0, text, True, seconds_of(release.meta.updated_at) + timeout, "")
 
 
-def _worst_allowed(state: Rehearsal, production: int, before: int) -> int:
+def _worst_allowed_rank(state: Rehearsal, production: int, before: int) -> int:
     if state.stage == Rehearsal.STAGE_ROLLBACK:
         return _rank(before)  # only what the migration broke counts
     is_excused = _rank(production) == _SERVER_ERROR and not state.spec.from_backups

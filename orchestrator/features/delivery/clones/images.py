@@ -22,7 +22,9 @@ from orchestrator.core.store import Change, Remove, Snapshot, kinds
 MAX_DIGESTS = 500  # of one stack; the clean-ups of the nodes take older images
 
 
-def remember(snapshot: Snapshot, stack: stacks.Stack, specs: Iterable[ServiceSpec], built: Collection[str]) -> None:
+def record_built_images(
+    snapshot: Snapshot, stack: stacks.Stack, specs: Iterable[ServiceSpec], built: Collection[str]
+) -> None:
     """Records in `stack` the names and digests of the images that a deployment has built.
 
     `built` has the names of the images that the client has built. Only those tagged with the stack's name are
@@ -38,7 +40,7 @@ def remember(snapshot: Snapshot, stack: stacks.Stack, specs: Iterable[ServiceSpe
     del stack.image_digests[:-MAX_DIGESTS]
 
 
-def unpublished(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]:
+def next_image_removals(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]:
     """The next transaction that removes the stack's images from the swarm.
 
     The swarm must forget an image before the nodes do, or its holders would fetch it again."""
@@ -49,20 +51,22 @@ def unpublished(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]:
     return [Remove(kinds.IMAGE, each.id) for each in images if not (each.names or catalog.is_used(snapshot, each))]
 
 
-def removable(snapshot: Snapshot, stack: stacks.Stack, stored: Iterable[ImageInfo]) -> Iterator[str]:
+def removable_images(snapshot: Snapshot, stack: stacks.Stack, stored: Iterable[ImageInfo]) -> Iterator[str]:
     """Yields the image names and ids that a node must remove once the stack has no services.
 
     `stored` has the node's images."""
     running = (spec for service in snapshot.services for spec in snapshot.specs_of(service))
     specs = (*running, *(spec for release in snapshot.releases for spec in release.contents.services))
     containers = [each for spec in specs for each in image_users(spec.task)]
-    own = {_short(snapshot, name) for name in stack.images} - {_short(snapshot, each.image) for each in containers}
+    own = {_short_reference(snapshot, name) for name in stack.images} - {
+        _short_reference(snapshot, each.image) for each in containers
+    }
     used = {each.image_digest for each in containers}
     for image in stored:
         tags = [name for name in image.names if "@" not in name]
         pinned = [name for name in image.names if "@" in name]
         digests = {image.id, image.digest, *(name.partition("@")[2] for name in pinned)} - {""}
-        own_tags = [name for name in tags if _short(snapshot, name) in own]
+        own_tags = [name for name in tags if _short_reference(snapshot, name) in own]
         is_own = bool(own_tags) or not digests.isdisjoint(stack.image_digests)
         is_needed = any(digest in used or catalog.by_digest(snapshot, digest) for digest in digests)
         if own_tags != tags:
@@ -71,7 +75,7 @@ def removable(snapshot: Snapshot, stack: stacks.Stack, stored: Iterable[ImageInf
             yield from [*own_tags, *pinned] or [image.id]
 
 
-def _short(snapshot: Snapshot, reference: str) -> str:
+def _short_reference(snapshot: Snapshot, reference: str) -> str:
     """NAME:TAG without the registry that a node adds to a name."""
     registry = snapshot.cluster.spec.default_registry if snapshot.cluster else ""
     return reference.partition("@")[0].removeprefix(f"{registry or 'docker.io'}/").removeprefix("library/")

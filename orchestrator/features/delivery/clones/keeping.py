@@ -25,15 +25,15 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.control_pb2 import Backup, BackupRepository
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, RouteCheck, VolumeSpec
 
-from orchestrator.core.objects.backups import backed_up
+from orchestrator.core.objects.backups import volume_with_backups
 from orchestrator.core.queries.clones import is_filled
-from orchestrator.core.queries.gaps import gap_ends
+from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, earliest, kinds
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.backups.schedule import repository
 from orchestrator.features.delivery.clones import images, rehearsals, removal
-from orchestrator.features.delivery.clones.answers import questions
+from orchestrator.features.delivery.clones.answers import route_questions
 from orchestrator.features.delivery.releases.carrying import NODE_RETRIES, Carrier
 from orchestrator.features.delivery.releases.history import Commits, end
 from orchestrator.stacks.states import has_outcome
@@ -85,18 +85,18 @@ class CloneKeeper:
         now = self._now()
         for stack in snapshot.table(kinds.STACK):
             name = f"clones and expiry of stack {stack.spec.name}"
-            if removal.is_over(snapshot, stack, now):
+            if removal.is_due_for_removal(snapshot, stack, now):
                 yield ObjectJob(name, partial(self._attempt, stack.id, self._remove), (stack.id, "remove"))
             elif removal.why_abandoned(snapshot, stack, now):
                 yield ObjectJob(name, partial(self._attempt, stack.id, self._abandon), (stack.id, "abandon"))
             elif not is_filled(stack.copy) and not stack.copy.error:
                 yield ObjectJob(name, partial(self._attempt, stack.id, self._fill), (stack.id, "fill"))
-                ends = (gap_ends(snapshot.nodes.get(each.node_id), now) for each in stack.copy.volumes)
+                ends = (silence_deadline(snapshot.nodes.get(each.node_id), now) for each in stack.copy.volumes)
                 if (at := earliest(ends)) is not None:  # then the clone is abandoned
                     yield ObjectJob(f"silent nodes of stack {stack.spec.name}", partial(asyncio.sleep, at - now), at)
-            elif rehearsals.is_due(snapshot, stack, now):
+            elif rehearsals.is_scheduled_rehearsal_due(snapshot, stack, now):
                 yield ObjectJob(name, partial(self._attempt, stack.id, self._begin_scheduled), (stack.id, "schedule"))
-            elif (at := _next_time(stack, now)) is not None:
+            elif (at := _next_expiry_or_schedule(stack, now)) is not None:
                 yield ObjectJob(name, partial(asyncio.sleep, min(at - now, MAX_SLEEP)), at)
         for each in snapshot.releases.running_rehearsals():
             yield ObjectJob(
@@ -117,11 +117,11 @@ class CloneKeeper:
 
     async def _begin_scheduled(self, stack_id: str) -> None:
         def begin(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
-            if not rehearsals.is_due(snapshot, stack, self._now()):
+            if not rehearsals.is_scheduled_rehearsal_due(snapshot, stack, self._now()):
                 return []
             return rehearsals.begin_scheduled(snapshot, stack, self._now(), self.carrier.ids)
 
-        await self._change(stack_id, begin)
+        await self._change_stack(stack_id, begin)
 
     async def _rehearse(self, id_: str) -> None:
         try:
@@ -135,12 +135,12 @@ class CloneKeeper:
         rehearsal = snapshot.releases.get(id_)
         if rehearsal is None or has_outcome(rehearsal):
             return
-        for route, task, check in questions(snapshot, rehearsal):
+        for route, task, check in route_questions(snapshot, rehearsal):
             answers[route] = await self.nodes.ask_route(snapshot.nodes[task.node_id], task.id, check)
 
         def advance(later: Snapshot) -> Commits:
             is_changed = later.releases.get(id_) != rehearsal
-            if is_changed or any(each.route not in answers for each in questions(later, rehearsal)):
+            if is_changed or any(each.route not in answers for each in route_questions(later, rehearsal)):
                 return []  # it has ended meanwhile, or the stage has served
             return rehearsals.advance(later, rehearsal, answers, self._now(), self.carrier.ids, conclude=self.conclude)
 
@@ -171,9 +171,9 @@ class CloneKeeper:
             lines = await self.carrier.retry(clone_all)
         except SwarmError as error:
             final = type(error)(f"the volumes of {stack.copy.source} were not copied: {error}")
-            await self._change(stack.id, partial(_abandoned, error=final, now=self._now()))
+            await self._change_stack(stack.id, partial(_mark_abandoned, error=final, now=self._now()))
         else:
-            await self._change(stack.id, partial(_filled, lines=lines))
+            await self._change_stack(stack.id, partial(_mark_filled, lines=lines))
 
     async def _choose_backups(self, stack: stacks.Stack) -> dict[str, Backup]:
         """Chooses a backup for each volume of the original stack.
@@ -186,7 +186,7 @@ class CloneKeeper:
             )
         chosen = choose(listed)
         if not is_one_moment(chosen):
-            await self._note(stack.id, f"Warning: {mixed_moments(chosen)}")
+            await self._add_report_line(stack.id, f"Warning: {mixed_moments(chosen)}")
         return chosen
 
     async def _clone(
@@ -208,10 +208,12 @@ class CloneKeeper:
                 has_waited = True
                 await barrier.wait()
             elif not has_waited:  # a slow write would keep containers frozen
-                await self._note(stack.id, start + _progress(progress))
+                await self._add_report_line(stack.id, start + _progress_text(progress))
 
         what = "Restoring the newest backup of" if stack.copy.from_backups else "Copying"
-        await self._note(stack.id, f"{what} {', '.join(each.source for each in volumes)} on {node_name(node)}")
+        await self._add_report_line(
+            stack.id, f"{what} {', '.join(each.source for each in volumes)} on {node_name(node)}"
+        )
         snapshot = self._snapshot()
         request = node_pb2.CloneVolumesRequest(stack=stack.spec.name, together=barrier.parties > 1)
         for each in volumes:
@@ -223,15 +225,15 @@ class CloneKeeper:
         # Until the scheduler knows them, tasks would start elsewhere.
         with suppress(TimeoutError), self.carrier.store.changes(kinds.NODE) as watch:
             async with asyncio.timeout(REPORT_TIMEOUT):
-                while not all(self._has(node.id, each.name) for each in volumes):
+                while not all(self._node_reports_volume(node.id, each.name) for each in volumes):
                     await watch.next()
-                return start + _result(made, self._now())
+                return start + _result_text(made, self._now())
         raise Unavailable(f'node "{node_name(node)}" does not report the new volumes')
 
-    async def _note(self, stack_id: str, line: str) -> None:
-        await self._change(stack_id, lambda snapshot, stored: [_noted(snapshot, stored, line)])
+    async def _add_report_line(self, stack_id: str, line: str) -> None:
+        await self._change_stack(stack_id, lambda snapshot, stored: [_add_report_lines(snapshot, stored, line)])
 
-    def _has(self, node_id: str, volume: str) -> bool:
+    def _node_reports_volume(self, node_id: str, volume: str) -> bool:
         return any(node.id == node_id for node in self._snapshot().nodes.with_volume(volume))
 
     async def _abandon(self, stack_id: str) -> None:
@@ -239,19 +241,23 @@ class CloneKeeper:
             if (error := removal.why_abandoned(snapshot, stack, self._now())) is None:
                 return []
             log.warning("stack %s: %s", stack.spec.name, error)
-            return _abandoned(snapshot, stack, error=error, now=self._now())
+            return _mark_abandoned(snapshot, stack, error=error, now=self._now())
 
-        await self._change(stack_id, abandon)
+        await self._change_stack(stack_id, abandon)
 
     async def _remove(self, stack_id: str) -> None:
         def step(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
-            if not removal.is_over(snapshot, stack, self._now()):
+            if not removal.is_due_for_removal(snapshot, stack, self._now()):
                 return []  # a deployment has renewed it
             if changes := removal.next_changes(snapshot, stack, self._now(), self.carrier.ids):
                 return [changes]
-            return [removal.declarations(snapshot, stack)] if removal.has_only_volumes(snapshot, stack) else []
+            return (
+                [removal.remove_volume_declarations(snapshot, stack)]
+                if removal.has_only_volumes(snapshot, stack)
+                else []
+            )
 
-        if await self._change(stack_id, step):
+        if await self._change_stack(stack_id, step):
             return
         snapshot = self._snapshot()
         stack = snapshot.table(kinds.STACK).get(stack_id)
@@ -261,17 +267,21 @@ class CloneKeeper:
             return  # its last service has just gone
         ready = [node for node in snapshot.nodes if node.status.state == NODE_STATE_READY]
         # A node that fails or hangs must not keep the data on the others.
-        for error in await asyncio.gather(*(self._clear(stack, node) for node in ready), return_exceptions=True):
+        for error in await asyncio.gather(
+            *(self._remove_from_node(stack, node) for node in ready), return_exceptions=True
+        ):
             if error is not None:
                 raise error
-        if absent := removal.absent_holders(snapshot, stack):
+        if absent := removal.down_nodes_with_data(snapshot, stack):
             raise Unavailable(f'node "{node_name(absent[0])}" is down')
-        await self._change(stack_id, lambda _, stored: [[Remove(kinds.STACK, stored.id)]])
+        await self._change_stack(stack_id, lambda _, stored: [[Remove(kinds.STACK, stored.id)]])
 
-    async def _clear(self, stack: stacks.Stack, node: Node) -> None:
+    async def _remove_from_node(self, stack: stacks.Stack, node: Node) -> None:
         await self.nodes.remove_volumes(node, partial(removal.owns_volume, stack))
         if stack.images:
-            await self.nodes.remove_images(node, lambda stored: images.removable(self._snapshot(), stack, stored))
+            await self.nodes.remove_images(
+                node, lambda stored: images.removable_images(self._snapshot(), stack, stored)
+            )
 
     # --------------------------------------------------------------------------------------------------------- parts
 
@@ -281,7 +291,7 @@ class CloneKeeper:
     def _now(self) -> float:
         return self.carrier.clock.wall()
 
-    async def _change(self, stack_id: str, decide: Callable[[Snapshot, stacks.Stack], Commits]) -> bool:
+    async def _change_stack(self, stack_id: str, decide: Callable[[Snapshot, stacks.Stack], Commits]) -> bool:
         def if_stored(snapshot: Snapshot) -> Commits:
             stack = snapshot.table(kinds.STACK).get(stack_id)
             return [] if stack is None else decide(snapshot, stack)
@@ -290,18 +300,18 @@ class CloneKeeper:
 
 
 def _repository(snapshot: Snapshot, volume: stacks.StackCopy.Volume) -> BackupRepository:
-    return repository(snapshot, backed_up(snapshot, volume.source).spec.backups, volume.source)
+    return repository(snapshot, volume_with_backups(snapshot, volume.source).spec.backups, volume.source)
 
 
-def _next_time(stack: stacks.Stack, now: float) -> float | None:
+def _next_expiry_or_schedule(stack: stacks.Stack, now: float) -> float | None:
     """Returns the next time at which the stack expires or its scheduled rehearsal is due.
 
     None if neither lies ahead."""
-    times = seconds_of(stack.expires_at), rehearsals.planned_at(stack) or 0
+    times = seconds_of(stack.expires_at), rehearsals.next_scheduled_time(stack) or 0
     return min((each for each in times if each > now), default=None)
 
 
-def _noted(snapshot: Snapshot, stack: stacks.Stack, *lines: str) -> list[Change]:
+def _add_report_lines(snapshot: Snapshot, stack: stacks.Stack, *lines: str) -> list[Change]:
     """Returns the changes that add lines to the report of the clone's rehearsal, or else to the clone's running
     releases."""
     rehearsal = snapshot.releases.get(stack.copy.rehearsal_id)
@@ -310,30 +320,30 @@ def _noted(snapshot: Snapshot, stack: stacks.Stack, *lines: str) -> list[Change]
     for report in reports:
         report.steps.extend(lines)
         if rehearsal is not None and is_filled(stack.copy):
-            report.steps.append(rehearsals.title_of(rehearsal))
+            report.steps.append(rehearsals.stage_title(rehearsal))
     return [Update(report) for report in reports]
 
 
-def _progress(made: node_pb2.CloneVolumesResponse) -> str:
+def _progress_text(made: node_pb2.CloneVolumesResponse) -> str:
     copied = wording.memory(made.copied_bytes)
     return f"{copied} of {wording.memory(made.size_bytes)}" if made.size_bytes else f"{copied} so far"
 
 
-def _result(made: node_pb2.CloneVolumesResponse, now: float) -> str:
+def _result_text(made: node_pb2.CloneVolumesResponse, now: float) -> str:
     size = wording.memory(made.size_bytes) + (" as reflinks" if made.shares_blocks else "")
     if made.HasField("contents_at"):
         return f"{size}, which is {wording.duration(max(0, round(now - seconds_of(made.contents_at))))} old"
     return f"{size}; writes paused for {made.frozen_seconds:.2f} s"
 
 
-def _filled(snapshot: Snapshot, stack: stacks.Stack, *, lines: list[str]) -> Commits:
+def _mark_filled(snapshot: Snapshot, stack: stacks.Stack, *, lines: list[str]) -> Commits:
     changed = copy_of(stack)
     for volume in changed.copy.volumes:
         volume.is_filled = True
-    return [[Update(changed), *_noted(snapshot, changed, *lines)]]
+    return [[Update(changed), *_add_report_lines(snapshot, changed, *lines)]]
 
 
-def _abandoned(snapshot: Snapshot, stack: stacks.Stack, *, error: SwarmError, now: float) -> Commits:
+def _mark_abandoned(snapshot: Snapshot, stack: stacks.Stack, *, error: SwarmError, now: float) -> Commits:
     changed = copy_of(stack)
     changed.copy.error = str(error)
     changed.expires_at.CopyFrom(timestamp(now + KEPT_AFTER_FAILURE))

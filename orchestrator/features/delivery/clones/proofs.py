@@ -30,20 +30,20 @@ def check_restorable(snapshot: Snapshot, clone: StackCopy, specs: Sequence[types
         service = service_named(snapshot, spec.name)
         if service is None or spec.clone.HasField("restore") or not is_database(snapshot, service):
             continue
-        if lacking := unrestored(clone, spec):
+        if lacking := unrestored_data(clone, spec):
             raise DeadlineExceeded(
                 f"{NOT_PROVED}: database {spec.name} has data in {min(lacking)}, which has no backups; "
                 "give that `x-backups`, or the service `x-clone.restore`, and release that change first"
             )
 
 
-def unrestored(clone: StackCopy, spec: types.ServiceSpec) -> set[str]:
+def unrestored_data(clone: StackCopy, spec: types.ServiceSpec) -> set[str]:
     """Returns the volumes or host paths of a service that neither a backup nor its command `x-clone.restore`
     restores."""
     return set() if spec.clone.restore.args else _data_of(spec) - {volume.source for volume in clone.volumes}
 
 
-def filled_by_jobs(snapshot: Snapshot, name: str) -> Iterator[StackCopy.Volume]:
+def volumes_filled_by_jobs(snapshot: Snapshot, name: str) -> Iterator[StackCopy.Volume]:
     """Yields the volumes that the completed restore jobs of the clone `name` have written.
 
     A volume is marked as filled only once its node reports it, so that the scheduler knows where it is."""

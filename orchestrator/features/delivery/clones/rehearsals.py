@@ -18,19 +18,24 @@ from swarm.v1.stacks_pb2 import Rehearsal, Release
 
 from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.queries.clones import is_filled, stack_named
-from orchestrator.core.queries.gaps import gap_ends
+from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_unplaceable, is_wanted
 from orchestrator.features.delivery.clones import proofs, removal, reports, stages
-from orchestrator.features.delivery.clones.answers import broken_routes, record_answers, unready, verdicts
+from orchestrator.features.delivery.clones.answers import (
+    broken_routes,
+    judge_routes,
+    judge_unready_services,
+    record_answers,
+)
 from orchestrator.features.delivery.clones.volumes import check_unused_name, plan_volumes
 from orchestrator.features.delivery.releases import beginning, candidates
 from orchestrator.features.delivery.releases.beginning import Submitted
 from orchestrator.features.delivery.releases.contents import service_named
-from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory, end, preceded_by
-from orchestrator.features.delivery.releases.left_data import left_data
+from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory, end, merge_into_commits
+from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_outcome, has_served, is_finished
@@ -43,8 +48,8 @@ MAX_DURATION = 6 * 3600.0  # seconds
 # Gets a rehearsal that has taken its last stage, and stores it with what follows: see `delivery.requests.approval`.
 type Conclude = Callable[[Snapshot, Release, float, IdSource], Commits]
 
-_IF_INTENDED = "; if that status is intended, set `x-route-check: false`"
-_AS_BEFORE = (
+_ADVICE_FOR_NEW_STATUS = "; if that status is intended, set `x-route-check: false`"
+_ADVICE_FOR_SAME_STATUS = (
     ", also before the update; if it starts slowly, raise `x-start-timeout`; "
     "if it needs a server outside, add that to `x-release.allow-egress`"
 )
@@ -52,7 +57,10 @@ _AS_BEFORE = (
 
 def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, ids: IdSource) -> Submitted:
     """Creates the clone, and begins the first stage. `options` must have `rehearsal.spec`. Raises SwarmError."""
-    history, made = ReleaseHistory(snapshot, stack.name, ids), candidates.numbered(snapshot, stack.name, options, ids)
+    history, made = (
+        ReleaseHistory(snapshot, stack.name, ids),
+        candidates.new_rehearsal_record(snapshot, stack.name, options, ids),
+    )
     history.adopt(now)
     if not (served := history.ran):  # the last one has the data, even if it keeps crashing
         raise FailedPrecondition(f'no release of stack "{stack.name}" has served; deploy without a rehearsal first')
@@ -62,7 +70,7 @@ def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float,
     if snapshot.teams.owner_of(name) != snapshot.teams.owner_of(stack.name):
         raise FailedPrecondition(f'the clone "{name}" would not be of the team of stack "{stack.name}"; rename one')
     check_unused_name(snapshot, name)
-    if not state.spec.leaves_data and (left := left_data(snapshot, stack, prune=bool(made.pruning))):
+    if not state.spec.leaves_data and (left := describe_data_left_behind(snapshot, stack, prune=bool(made.pruning))):
         raise DeadlineExceeded(f"{left[0]}; if you want that, deploy with --yes, or without a rehearsal")
     new = previous if state.is_scheduled else stack
     history.set_contents(made, new)
@@ -70,7 +78,7 @@ def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float,
     clone = stacks.StackCopy(
         source=stack.name, from_backups=state.spec.from_backups, egress=state.spec.egress, rehearsal_id=made.id
     )
-    (first, _), (second, warnings) = (stages.for_clone(snapshot, each, name, clone) for each in (previous, new))
+    (first, _), (second, warnings) = (stages.adapt_for_clone(snapshot, each, name, clone) for each in (previous, new))
     warnings += plan_volumes(snapshot, name, clone, [*first.services, *second.services], is_member=bool(made.team))
     if clone.from_backups:
         proofs.check_restorable(snapshot, clone, previous.services)
@@ -82,29 +90,31 @@ def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float,
     made.warnings.extend(warnings)
     made.steps.append(f"Rehearsing in stack {name}")
     if not clone.volumes:
-        made.steps.append(title_of(made))
+        made.steps.append(stage_title(made))
     created = Create(stacks.Stack(id=ids(), spec=stacks.StackSpec(name=name), copy=clone))
     adopted = history.commits()
     commits = stages.submit(snapshot.with_changes([*chain(*adopted), created]), made, now, ids).commits
-    return Submitted([*adopted, *preceded_by([created, *candidates.added(snapshot, made)], commits)], made)
+    return Submitted(
+        [*adopted, *merge_into_commits([created, *candidates.add_rehearsal_record(snapshot, made)], commits)], made
+    )
 
 
-def title_of(rehearsal: Release) -> str:
+def stage_title(rehearsal: Release) -> str:
     return stages.TITLES[rehearsal.rehearsal.stage].format(previous=rehearsal.rehearsal.previous)
 
 
-def waiting_for(snapshot: Snapshot, rehearsal: Release, now: float) -> str:
+def describe_progress(snapshot: Snapshot, rehearsal: Release, now: float) -> str:
     """Returns a line that names the stage of a running rehearsal, and what that stage waits for."""
     name = rehearsal.rehearsal.copy
     if not is_filled(stack_named(snapshot, name).copy):
         return "Filling the volumes of the clone"
-    for entry in stages.awaited(snapshot, rehearsal).services:
+    for entry in stages.awaited_release(snapshot, rehearsal).services:
         if (service := snapshot.services.get(entry.id)) and (reason := stall_reason(snapshot, service, now)):
-            return f"{title_of(rehearsal)}: {reason}"
-    return ": ".join(dict.fromkeys([title_of(rehearsal), rehearsal.steps[-1].strip()]))
+            return f"{stage_title(rehearsal)}: {reason}"
+    return ": ".join(dict.fromkeys([stage_title(rehearsal), rehearsal.steps[-1].strip()]))
 
 
-def is_due(snapshot: Snapshot, stack: stacks.Stack, now: float) -> bool:
+def is_scheduled_rehearsal_due(snapshot: Snapshot, stack: stacks.Stack, now: float) -> bool:
     """Whether a scheduled rehearsal should begin."""
     if not stack.scheduled.cron or stack.removing or is_on_standby(snapshot.cluster):
         return False
@@ -113,11 +123,11 @@ def is_due(snapshot: Snapshot, stack: stacks.Stack, now: float) -> bool:
         for each in snapshot.releases.rehearsals_of(stack.spec.name)
     ):
         return False
-    planned = planned_at(stack)
+    planned = next_scheduled_time(stack)
     return planned is not None and planned <= now
 
 
-def planned_at(stack: stacks.Stack) -> float | None:
+def next_scheduled_time(stack: stacks.Stack) -> float | None:
     return next_firing(stack.scheduled.cron, "", seconds_of(stack.scheduled.since)) if stack.scheduled.cron else None
 
 
@@ -131,10 +141,10 @@ def begin_scheduled(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: Id
     try:
         commits = begin(snapshot.with_changes([Update(changed)]), Stack(name), options, now, ids).commits
     except SwarmError as error:
-        failed = candidates.numbered(snapshot, name, options, ids)
+        failed = candidates.new_rehearsal_record(snapshot, name, options, ids)
         end(failed, stacks.RELEASE_STATE_FAILED, error)
-        commits = [candidates.added(snapshot, failed)]
-    return preceded_by([Update(changed)], commits)
+        commits = [candidates.add_rehearsal_record(snapshot, failed)]
+    return merge_into_commits([Update(changed)], commits)
 
 
 def advance(
@@ -148,12 +158,12 @@ def advance(
         _check_can_continue(snapshot, rehearsal, now)
         commits = _advance(snapshot, rehearsal, answers, now, ids)
         if has_served(rehearsal):
-            rehearsal.steps.extend(reports.gaps(snapshot, rehearsal))
+            rehearsal.steps.extend(reports.not_tried_lines(snapshot, rehearsal))
             return conclude(snapshot, rehearsal, now, ids)
     except SwarmError as error:
         commits = []
         candidates.fail(rehearsal, error)
-    return preceded_by([Update(rehearsal)], commits) if rehearsal != stored else []
+    return merge_into_commits([Update(rehearsal)], commits) if rehearsal != stored else []
 
 
 def give_up(snapshot: Snapshot, id_: str, error: Exception) -> Commits:
@@ -165,42 +175,44 @@ def give_up(snapshot: Snapshot, id_: str, error: Exception) -> Commits:
 
 
 def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int], now: float, ids: IdSource) -> Commits:  # noqa: C901
-    state, release = rehearsal.rehearsal, stages.awaited(snapshot, rehearsal)
+    state, release = rehearsal.rehearsal, stages.awaited_release(snapshot, rehearsal)
     volumes = stack_named(snapshot, state.copy).copy.volumes
-    if not is_finished(release) or any(gap_ends(snapshot.nodes.get(each.node_id), now) for each in volumes):
+    if not is_finished(release) or any(silence_deadline(snapshot.nodes.get(each.node_id), now) for each in volumes):
         return []  # a silent node says nothing about the release
     if state.stage == Rehearsal.STAGE_RESTORE and has_served(release):
         return _end_restore(snapshot, rehearsal, now, ids)
     if state.stage == Rehearsal.STAGE_PREVIOUS and state.spec.from_backups:
         proofs.check_volumes_used(snapshot, stack_named(snapshot, state.copy).copy)
-    judged = list(verdicts(snapshot, rehearsal, answers))
-    problems = [*(each for each in judged if each.is_wrong), *unready(snapshot, rehearsal, now)]
+    judged = list(judge_routes(snapshot, rehearsal, answers))
+    problems = [*(each for each in judged if each.is_wrong), *judge_unready_services(snapshot, rehearsal, now)]
     wrong = max(problems, key=lambda each: each.deadline, default=None)
     if wrong and now < wrong.deadline:
         if (line := f"  waiting, because {wrong.text}") not in rehearsal.steps[-MAX_REASONS:]:
             rehearsal.steps.append(line)
         return []
     record_answers(state, judged)
-    reason = wrong.text if wrong else reports.failure(snapshot, rehearsal)
+    reason = wrong.text if wrong else reports.failure_reason(snapshot, rehearsal)
     if has_served(release) and not wrong:
-        lines = (*reports.tried(snapshot, rehearsal), *(each.text for each in judged))
+        lines = (*reports.passed_stage_lines(snapshot, rehearsal), *(each.text for each in judged))
         rehearsal.steps.extend(f"  {line}" for line in lines)
     elif state.stage == Rehearsal.STAGE_PREVIOUS_CHECK:  # usual for a check that comes with its script
         rehearsal.steps.append(f"  {reason}")
         state.failed_checks.extend(stages.failed_checks(snapshot, rehearsal))
-    elif state.stage == Rehearsal.STAGE_PREVIOUS and not stages.is_proof(state):  # the new release may be the cure
+    elif state.stage == Rehearsal.STAGE_PREVIOUS and not stages.only_proves_backups(
+        state
+    ):  # the new release may be the cure
         rehearsal.warnings.append(f"release {state.previous} fails on the clone: {reason}")
     else:
-        state.failed_task_id = wrong.task_id if wrong else _failed_task(snapshot, release)
+        state.failed_task_id = wrong.task_id if wrong else _failed_task_id(snapshot, release)
         if wrong and wrong.route and state.stage == Rehearsal.STAGE_NEW:
             is_old = state.answers.get(wrong.route) == wrong.status
-            reason += _AS_BEFORE if is_old else _IF_INTENDED
-        if state.stage not in stages.ON_THE_WAY_BACK:
+            reason += _ADVICE_FOR_SAME_STATUS if is_old else _ADVICE_FOR_NEW_STATUS
+        if state.stage not in stages.ROLLBACK_STAGES:
             raise DeadlineExceeded(f"{proofs.NOT_PROVED}: {reason}" if state.spec.from_backups else reason)
         rehearsal.state, state.way_back = stacks.RELEASE_STATE_SERVED, Rehearsal.WAY_BACK_FAILS
         rehearsal.error = f"there is no way back: release {state.previous} fails on the migrated data: {reason}"
         return []
-    return _continue(snapshot, rehearsal, now, ids)
+    return _begin_next_stage(snapshot, rehearsal, now, ids)
 
 
 def _end_restore(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
@@ -211,24 +223,24 @@ def _end_restore(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSour
     state = rehearsal.rehearsal
     stack = copy_of(stack_named(snapshot, state.copy))
     stack.copy.egress[:] = state.spec.egress
-    stack.copy.volumes.extend(proofs.filled_by_jobs(snapshot, state.copy))
+    stack.copy.volumes.extend(proofs.volumes_filled_by_jobs(snapshot, state.copy))
     if not is_filled(stack.copy):
         return []
-    rehearsal.steps.extend(f"  {line}" for line in reports.tried(snapshot, rehearsal))
-    commits = _continue(snapshot.with_changes([Update(stack)]), rehearsal, now, ids)
+    rehearsal.steps.extend(f"  {line}" for line in reports.passed_stage_lines(snapshot, rehearsal))
+    commits = _begin_next_stage(snapshot.with_changes([Update(stack)]), rehearsal, now, ids)
     state.first = state.awaited
-    return preceded_by([Update(stack)], commits)
+    return merge_into_commits([Update(stack)], commits)
 
 
-def _continue(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
+def _begin_next_stage(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
     state = rehearsal.rehearsal
-    if stage := stages.following(snapshot, rehearsal):
+    if stage := stages.next_stage(snapshot, rehearsal):
         state.stage = stage
-        rehearsal.steps.append(title_of(rehearsal))
+        rehearsal.steps.append(stage_title(rehearsal))
         begun = stages.submit(snapshot, rehearsal, now, ids)
         state.awaited = begun.release.number
         return begun.commits
-    if state.stage in stages.ON_THE_WAY_BACK and not broken_routes(state):
+    if state.stage in stages.ROLLBACK_STAGES and not broken_routes(state):
         state.way_back = Rehearsal.WAY_BACK_WORKS
     rehearsal.state = stacks.RELEASE_STATE_SERVED
     return []
@@ -240,14 +252,14 @@ def _check_can_continue(snapshot: Snapshot, rehearsal: Release, now: float) -> N
     state, clone = rehearsal.rehearsal, stack_named(snapshot, rehearsal.rehearsal.copy)
     if clone.copy.error:
         raise Unavailable(clone.copy.error)
-    if clone.removing or not stages.awaited(snapshot, rehearsal).id:
+    if clone.removing or not stages.awaited_release(snapshot, rehearsal).id:
         raise Conflict(f"another command removed stack {state.copy}")
     if not stages.previous_release(snapshot, rehearsal).id:
         raise Conflict(f"stack {rehearsal.stack} no longer keeps release {state.previous}")
     if now > seconds_of(rehearsal.meta.created_at) + MAX_DURATION:
         raise DeadlineExceeded(f"it did not end within {MAX_DURATION / 3600:g} hours")
     for volume in clone.copy.volumes:
-        if removal.is_lost(snapshot.nodes.get(volume.node_id), now):
+        if removal.is_node_lost(snapshot.nodes.get(volume.node_id), now):
             raise Unavailable(f"node {snapshot.nodes.name_of(volume.node_id)} was lost with the clone's data")
     for service in services_of(snapshot, state.copy):
         for task in filter(is_wanted, snapshot.tasks.of_service(service.id)):
@@ -255,7 +267,7 @@ def _check_can_continue(snapshot: Snapshot, rehearsal: Release, now: float) -> N
                 raise Unavailable(f"a task of {service.spec.name} cannot start: {task.status.message}")
 
 
-def _failed_task(snapshot: Snapshot, release: Release) -> str:
+def _failed_task_id(snapshot: Snapshot, release: Release) -> str:
     service = service_named(snapshot, release.failed_service) or types.Service()
     tasks = list(snapshot.tasks.of_service(service.id))
     failed = [task for task in tasks if task.status.state == types.TASK_STATE_FAILED or task.verdict.failure]

@@ -13,12 +13,12 @@ from swarm.specs.templates import in_slot
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, VolumeSpec
 
-from orchestrator.core.queries.clones import is_filled, short_node
-from orchestrator.core.queries.gaps import gap_ends
+from orchestrator.core.queries.clones import is_filled, node_short_of_disk
+from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name, reported_volumes
-from orchestrator.features.delivery.clones.images import unpublished
+from orchestrator.features.delivery.clones.images import next_image_removals
 from orchestrator.features.delivery.releases.contents import current_objects
 from orchestrator.features.delivery.releases.draft import Draft
 from orchestrator.features.delivery.releases.history import forget_releases
@@ -27,16 +27,16 @@ from orchestrator.stacks.plan import removals
 from orchestrator.stacks.states import has_outcome
 
 
-def is_over(snapshot: Snapshot, stack: stacks.Stack, now: float) -> bool:
+def is_due_for_removal(snapshot: Snapshot, stack: stacks.Stack, now: float) -> bool:
     if stack.removing or (stack.HasField("expires_at") and now >= seconds_of(stack.expires_at)):
         return True
     rehearsal = snapshot.releases.get(stack.copy.rehearsal_id)
     return bool(stack.copy.rehearsal_id) and (rehearsal is None or has_outcome(rehearsal))
 
 
-def is_lost(node: Node | None, now: float) -> bool:
+def is_node_lost(node: Node | None, now: float) -> bool:
     """Whether the node was removed, or has been down for so long that a clone stops waiting for its volumes."""
-    return node is None or (node.status.state == NODE_STATE_DOWN and not gap_ends(node, now))
+    return node is None or (node.status.state == NODE_STATE_DOWN and not silence_deadline(node, now))
 
 
 def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmError | None:
@@ -47,10 +47,10 @@ def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmE
     if not clone.source or clone.error:
         return None
     for node_id in sorted({volume.node_id for volume in clone.volumes}):
-        if is_lost(snapshot.nodes.get(node_id), now) and not is_filled(clone):
+        if is_node_lost(snapshot.nodes.get(node_id), now) and not is_filled(clone):
             name = snapshot.nodes.name_of(node_id)
             return FailedPrecondition(f'the volumes of {clone.source} were not copied: node "{name}" is down')
-    if delays_cleanup(snapshot.cluster) or (node := short_node(snapshot, stack)) is None:
+    if delays_cleanup(snapshot.cluster) or (node := node_short_of_disk(snapshot, stack)) is None:
         return None
     return ResourceExhausted(
         f'the clone is removed, because node "{node_name(node)}" runs out of disk space; free some'
@@ -69,7 +69,7 @@ def next_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSou
         return [Update(marked), *forget_releases(snapshot, name)]
     draft = Draft(snapshot, stacks.Release(), now, ids)
     draft.prune(Stack(name))
-    return draft.changes or (unpublished(snapshot, stack) if has_only_volumes(snapshot, stack) else [])
+    return draft.changes or (next_image_removals(snapshot, stack) if has_only_volumes(snapshot, stack) else [])
 
 
 def has_only_volumes(snapshot: Snapshot, stack: stacks.Stack) -> bool:
@@ -102,7 +102,7 @@ def _volume_names(snapshot: Snapshot, stack: stacks.Stack) -> list[str]:
     return sorted({spec.name for spec in specs if owns_volume(stack, spec)})
 
 
-def absent_holders(snapshot: Snapshot, stack: stacks.Stack) -> list[Node]:
+def down_nodes_with_data(snapshot: Snapshot, stack: stacks.Stack) -> list[Node]:
     """Returns the nodes that are not ready, and may have volumes or images of the stack.
 
     The stack's removal waits until these nodes are back, or are removed from the swarm."""
@@ -116,6 +116,6 @@ def absent_holders(snapshot: Snapshot, stack: stacks.Stack) -> list[Node]:
     return [node for node in snapshot.nodes if node.status.state != NODE_STATE_READY and may_hold(node)]
 
 
-def declarations(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]:
+def remove_volume_declarations(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]:
     """The changes that remove the declarations of the stack's volumes, so that nodes stop making copies."""
     return [Remove(kinds.VOLUME, each.id) for each in snapshot.table(kinds.VOLUME) if owns_volume(stack, each.spec)]

@@ -12,7 +12,7 @@ from orchestrator.features.delivery.clones import answers, proofs, stages
 from orchestrator.stacks.isolation import own_name
 
 
-def failure(snapshot: Snapshot, rehearsal: Release) -> str:
+def failure_reason(snapshot: Snapshot, rehearsal: Release) -> str:
     """Returns why the current stage has failed.
 
     For a failed check, the text names the checked service, because the user has never seen the job that ran the
@@ -21,21 +21,21 @@ def failure(snapshot: Snapshot, rehearsal: Release) -> str:
         for name, task in stages.failed_checks(snapshot, rehearsal).items():
             if task.status.error:
                 return f"the check of {name} failed: {task.status.error}"
-    return stages.awaited(snapshot, rehearsal).error
+    return stages.awaited_release(snapshot, rehearsal).error
 
 
-def tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
+def passed_stage_lines(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
     """Yields the report's lines for a stage that has passed."""
     state = rehearsal.rehearsal
-    if state.stage not in stages.STARTS:
-        names = stages.commands(snapshot, rehearsal, state.stage)
+    if state.stage not in stages.START_STAGES:
+        names = stages.stage_commands(snapshot, rehearsal, state.stage)
         if state.stage == Rehearsal.STAGE_RESTORE:
             yield from (f"{name} has restored its data" for name in names)
         elif state.stage != Rehearsal.STAGE_PREVIOUS_CHECK:
             yield f"the checks of {', '.join(names)} have passed" if len(names) > 1 else "the check has passed"
         return
     own = {own_name(state.copy, rehearsal.stack, spec.name) for spec in stages.new_specs(snapshot, rehearsal)}
-    changed = own & {entry.name for entry in stages.awaited(snapshot, rehearsal).services if entry.decides}
+    changed = own & {entry.name for entry in stages.awaited_release(snapshot, rehearsal).services if entry.decides}
     for job in services_of(snapshot, state.copy):
         if state.stage == Rehearsal.STAGE_ROLLBACK or job.spec.name not in changed:
             continue
@@ -45,7 +45,7 @@ def tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
     yield "all services are ready"
 
 
-def gaps(snapshot: Snapshot, rehearsal: Release) -> list[str]:
+def not_tried_lines(snapshot: Snapshot, rehearsal: Release) -> list[str]:
     """The report's lines about what a rehearsal has not tried, after its last stage."""
     lines = [f"  {line}" for line in _not_tried(snapshot, rehearsal)]
     return lines and ["Not tried:", *lines]
@@ -64,13 +64,13 @@ def _not_tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:  # noqa
         elif spec.ports and not spec.routes:
             yield f"requests to {name}: it has no domain"
     if (clone := stack_named(snapshot, state.copy).copy).from_backups:
-        for source in sorted({each for spec in specs for each in proofs.unrestored(clone, spec)}):
+        for source in sorted({each for spec in specs for each in proofs.unrestored_data(clone, spec)}):
             yield f"a restore of {source}: it has no backups"
     for route, (spec, _) in answers.routes_of(specs).items():
         if spec.no_route_check:
             yield f"{route}: x-route-check is off"
-    if state.stage in stages.ON_THE_WAY_BACK:
+    if state.stage in stages.ROLLBACK_STAGES:
         for each in (*answers.broken_routes(state), *(f"the check of {name}" for name in state.failed_checks)):
             yield f"{each} after a rollback: it failed before the update"
-    elif not stages.is_proof(state):
+    elif not stages.only_proves_backups(state):
         yield f"a rollback: release {state.previous} failed before the update"

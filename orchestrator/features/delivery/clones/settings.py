@@ -35,7 +35,7 @@ from orchestrator.stacks.model import Stack
 from orchestrator.validation.rehearsals import ANYWHERE, check_backups, check_destinations, check_schedule, check_size
 
 
-def as_deployed(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> tuple[Stack, list[str]]:
+def prepare_stack(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> tuple[Stack, list[str]]:
     """Checks the deployment's options.
 
     Returns the stack to deploy, isolated if it is a clone, and warnings. Raises SwarmError."""
@@ -82,10 +82,10 @@ def is_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> bool:
     if services and history.ever_served_stack().services:
         return True
     entrances = (each for each in services if each.spec.routes or each.spec.ports)
-    return any(is_serving(task) for each in entrances for task in snapshot.heard_tasks(each.id))
+    return any(is_serving(task) for each in entrances for task in snapshot.tasks_except_on_silent_nodes(each.id))
 
 
-def lasting_settings(
+def store_stack_settings(
     snapshot: Snapshot, request: DeployStackRequest, stack: Stack, options: ReleaseOptions, now: float, *, ids: IdSource
 ) -> tuple[list[Change], ReleaseOptions]:
     """Returns the changes that store the settings which outlast a release: clone source, expiry, schedule and built
@@ -95,7 +95,7 @@ def lasting_settings(
     _check_options(snapshot, request, stack)
     name, stored = stack.name, stack_named(snapshot, stack.name)
     new = copy_of(stored)
-    recipes.remember(snapshot, new, request.recipes, stack.services)
+    recipes.record_recipes(snapshot, new, request.recipes, stack.services)
     if request.HasField("copy") and not stored.HasField("copy"):
         asked = request.copy
         new.copy.CopyFrom(stacks.StackCopy(source=asked.source, from_backups=asked.from_backups, egress=asked.egress))
@@ -108,7 +108,7 @@ def lasting_settings(
         new.expires_at.CopyFrom(timestamp(now + seconds_of(request.expires)))
     if new.HasField("copy") or new.HasField("expires_at"):
         new.spec.name = name
-        images.remember(snapshot, new, stack.services, request.built)
+        images.record_built_images(snapshot, new, stack.services, request.built)
     if request.HasField("scheduled") and new.policy.prove_backups:
         new.policy.prove_backups = ""  # until the files are deployed without the flag
     if request.scheduled.cron:
@@ -216,9 +216,9 @@ def _check_own_storage(snapshot: Snapshot, stack: Stack) -> None:
 
     A preview is deployed from the same Compose files as production, so it names production's host paths and shares."""
     others = (each.spec for each in snapshot.services if not each.spec.name.startswith(f"{stack.name}_"))
-    taken = {place for spec in others for place, _ in _written_places(spec)}
+    taken = {place for spec in others for place, _ in _writable_outside_storage(spec)}
     for spec in stack.services:
-        for place, source in _written_places(spec):
+        for place, source in _writable_outside_storage(spec):
             if place in taken:
                 raise FailedPrecondition(
                     f'stack "{stack.name}" expires, so it may not write to "{source}", where another stack keeps files; '
@@ -226,7 +226,7 @@ def _check_own_storage(snapshot: Snapshot, stack: Stack) -> None:
                 )
 
 
-def _written_places(spec: ServiceSpec) -> Iterator[tuple[object, str]]:
+def _writable_outside_storage(spec: ServiceSpec) -> Iterator[tuple[object, str]]:
     """Yields each host path, network share or plugin volume that the service mounts writable, with the source of its
     mount."""
     mounts = (mount for container in containers_of(spec.task) for mount in container.mounts if not mount.read_only)

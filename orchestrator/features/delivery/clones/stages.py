@@ -31,7 +31,13 @@ from orchestrator.core.store.states import is_unplaceable, is_wanted
 from orchestrator.core.teams.authors import check_author
 from orchestrator.features.delivery.releases import beginning
 from orchestrator.features.delivery.releases.beginning import Submitted
-from orchestrator.features.delivery.releases.contents import by_name, captured, current_objects, service_named, stack_of
+from orchestrator.features.delivery.releases.contents import (
+    by_name,
+    capture_stack,
+    current_objects,
+    service_named,
+    stack_of,
+)
 from orchestrator.features.delivery.releases.history import ReleaseHistory
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.isolation import isolated, own_name
@@ -40,9 +46,9 @@ from orchestrator.stacks.states import has_ever_served, has_served
 
 type Stage = Rehearsal.Stage.ValueType
 
-STARTS = (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_NEW, Rehearsal.STAGE_ROLLBACK)
+START_STAGES = (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_NEW, Rehearsal.STAGE_ROLLBACK)
 CHECKS = (Rehearsal.STAGE_PREVIOUS_CHECK, Rehearsal.STAGE_CHECK, Rehearsal.STAGE_ROLLBACK_CHECK)
-ON_THE_WAY_BACK = (Rehearsal.STAGE_ROLLBACK, Rehearsal.STAGE_ROLLBACK_CHECK)
+ROLLBACK_STAGES = (Rehearsal.STAGE_ROLLBACK, Rehearsal.STAGE_ROLLBACK_CHECK)
 TITLES = {  # in their order
     Rehearsal.STAGE_RESTORE: "Running the restore commands",
     Rehearsal.STAGE_PREVIOUS: "Starting release {previous} on the clone",
@@ -54,21 +60,21 @@ TITLES = {  # in their order
 }
 
 
-def is_proof(state: Rehearsal) -> bool:
+def only_proves_backups(state: Rehearsal) -> bool:
     """Whether the rehearsal only tests that the backups can be restored, and so tries no update or rollback."""
     return state.is_scheduled or state.is_unchanged
 
 
-def following(snapshot: Snapshot, rehearsal: Release) -> Stage | None:
+def next_stage(snapshot: Snapshot, rehearsal: Release) -> Stage | None:
     state, order = rehearsal.rehearsal, list(TITLES)
     first = _release(snapshot, state.copy, state.first or 1)
     has_worked = has_ever_served(first) and has_served(previous_release(snapshot, rehearsal))
     for stage in order[order.index(state.stage) + 1 :]:
-        if is_proof(state) and stage not in (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_CHECK):
+        if only_proves_backups(state) and stage not in (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_CHECK):
             continue
-        if stage in (Rehearsal.STAGE_PREVIOUS_CHECK, *ON_THE_WAY_BACK) and not has_worked:
+        if stage in (Rehearsal.STAGE_PREVIOUS_CHECK, *ROLLBACK_STAGES) and not has_worked:
             continue
-        if stage not in CHECKS or commands(snapshot, rehearsal, stage):
+        if stage not in CHECKS or stage_commands(snapshot, rehearsal, stage):
             return stage
     return None
 
@@ -79,7 +85,7 @@ def checks_of(spec: stacks.RehearsalSpec) -> dict[str, list[str]]:
     return {check.service: list(check.command) for check in spec.checks}
 
 
-def commands(snapshot: Snapshot, rehearsal: Release, stage: Stage) -> dict[str, list[str]]:
+def stage_commands(snapshot: Snapshot, rehearsal: Release, stage: Stage) -> dict[str, list[str]]:
     """The restore commands or checks of a stage, by the short names of their services."""
     state, checks = rehearsal.rehearsal, checks_of(rehearsal.rehearsal.spec)
     previous = {spec.name.removeprefix(f"{rehearsal.stack}_"): spec for spec in previous_specs(snapshot, rehearsal)}
@@ -123,7 +129,7 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
             ReleaseHistory(snapshot.with_changes([Update(first)]), state.copy, ids), first, options, now
         )
     if state.stage in CHECKS:
-        jobs, logins = _jobs(snapshot, rehearsal, by_name(captured(snapshot, state.copy), "service"))
+        jobs, logins = _command_jobs(snapshot, rehearsal, by_name(capture_stack(snapshot, state.copy), "service"))
         options = replace(options, logins=logins)
         return beginning.deploy(snapshot, Stack(state.copy, services=jobs), options, now, ids=ids)
     if state.stage == Rehearsal.STAGE_NEW:
@@ -135,10 +141,10 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
             pruning=stacks.PRUNING_WHEN_WRITTEN,  # of the restore's jobs and network
             restores=0 if state.spec.from_backups else 1,  # a rollback runs no job
         )
-    stack, _ = for_clone(snapshot, original, state.copy, clone)
+    stack, _ = adapt_for_clone(snapshot, original, state.copy, clone)
     if state.stage == Rehearsal.STAGE_RESTORE:
         network = types.NetworkSpec(name=f"{state.copy}_swarm-restore", labels={STACK_LABEL: state.copy})
-        jobs, logins = _jobs(snapshot, rehearsal, by_name(stack, "service"))
+        jobs, logins = _command_jobs(snapshot, rehearsal, by_name(stack, "service"))
         for job in jobs:
             del job.task.networks[:], job.task.pre_start[:]  # only the command may use the open egress
             job.task.networks.add(network=network.name)
@@ -150,7 +156,7 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
     return beginning.deploy(snapshot, stack, replace(options, logins=logins), now, ids=ids)
 
 
-def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCopy) -> tuple[Stack, list[str]]:
+def adapt_for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCopy) -> tuple[Stack, list[str]]:
     """Returns the stack as the rehearsal's clone runs it, with notes and warnings.
 
     A failed update pauses, and does not roll back. No visitor reaches a rehearsal, so services update all their tasks
@@ -158,7 +164,7 @@ def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCo
     stack, notes = deepcopy(stack), []
     for spec in stack.services:
         wanted = spec.clone.replicas if spec.clone.HasField("replicas") else replicas_of(spec) or 0
-        if 0 < (room := _room_for(snapshot, spec)) < wanted:
+        if 0 < (room := _replicas_that_fit(snapshot, spec)) < wanted:
             spec.clone.replicas = room
             notes.append(f"the clone has only {room} replicas of {spec.name}, because no more fit a node in production")
         if not is_job(spec):
@@ -175,23 +181,23 @@ def for_clone(snapshot: Snapshot, stack: Stack, name: str, clone: stacks.StackCo
     return made, [*notes, *warnings]
 
 
-def _room_for(snapshot: Snapshot, spec: types.ServiceSpec) -> int:
+def _replicas_that_fit(snapshot: Snapshot, spec: types.ServiceSpec) -> int:
     """Returns how many replicas run in production, if some others fit on no node. Otherwise returns 0.
 
     The clone asks for no more than that, so that a dead host does not fail every rehearsal."""
     service = service_named(snapshot, spec.name) or types.Service()
-    wanted = list(filter(is_wanted, snapshot.heard_tasks(service.id)))
+    wanted = list(filter(is_wanted, snapshot.tasks_except_on_silent_nodes(service.id)))
     return (
         sum(task.status.state == types.TASK_STATE_RUNNING for task in wanted) if any(map(is_unplaceable, wanted)) else 0
     )
 
 
-def _jobs(
+def _command_jobs(
     snapshot: Snapshot, rehearsal: Release, specs: Mapping[str, types.ServiceSpec]
 ) -> tuple[list[types.ServiceSpec], list[stacks.ReleaseLogin]]:
     """Returns the jobs that run the stage's commands with the clone's `specs`, and their registry logins."""
     state, jobs, logins = rehearsal.rehearsal, [], []
-    for service, command in commands(snapshot, rehearsal, state.stage).items():
+    for service, command in stage_commands(snapshot, rehearsal, state.stage).items():
         original = f"{rehearsal.stack}_{service}"
         spec = specs.get(own_name(state.copy, rehearsal.stack, original))
         if spec is None:
@@ -216,7 +222,7 @@ def _logins(snapshot: Snapshot, rehearsal: Release, original: str, name: str) ->
     return [stacks.ReleaseLogin(service=name, login=login) for login in (*(stored.logins if stored else ()), *given)]
 
 
-def awaited(snapshot: Snapshot, rehearsal: Release) -> Release:
+def awaited_release(snapshot: Snapshot, rehearsal: Release) -> Release:
     return _release(snapshot, rehearsal.rehearsal.copy, rehearsal.rehearsal.awaited)
 
 

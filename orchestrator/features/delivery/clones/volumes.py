@@ -54,21 +54,21 @@ def plan_volumes(
     """Adds the volumes that the clone's `specs` mount to `clone`. Returns warnings. Raises SwarmError."""
     services, warnings = services_of(snapshot, clone.source), []
     for service in services:
-        _check_data(snapshot, service)
+        _check_data_is_copyable(snapshot, service)
     originals = {own_name(name, clone.source, service.spec.name): service for service in services}
-    sources = _sources(snapshot, name, clone, originals, specs)
+    sources = _original_volumes(snapshot, name, clone, originals, specs)
     running = {own for own, service in originals.items() if current_replicas(service)}
     specs = [spec for spec in specs if replicas_of(spec) != 0 or spec.name not in running]
-    mounted = _mounted(specs, sources)
+    mounted = _services_by_volume(specs, sources)
     unclaimed = [source for own, source in sources.items() if own not in mounted]
     for own, mounting in sorted(mounted.items()):
-        source = sources.get(own) or _named_after_stack(name, clone, own, unclaimed)
+        source = sources.get(own) or _match_original_volume(name, clone, own, unclaimed)
         if not source:
             warnings.append(f"volume {own} starts empty, because stack {clone.source} has no such volume")
             continue
         if is_member and snapshot.teams.owner_of(source) != snapshot.teams.owner_of(clone.source):
             raise PermissionDenied(f'volume "{source}" is not of the team of "{clone.source}"; ask an administrator')
-        nodes = (_backup_nodes if clone.from_backups else _needed_holders)(snapshot, source, mounting)
+        nodes = (_backup_nodes if clone.from_backups else _nodes_to_copy_on)(snapshot, source, mounting)
         restores = any(originals.get(spec.name, types.Service()).spec.clone.HasField("restore") for spec in mounting)
         if not nodes and not (restores and clone.from_backups and clone.rehearsal_id):
             lack = "no backups" if clone.from_backups else "no files on a node"
@@ -81,7 +81,7 @@ def plan_volumes(
     return warnings
 
 
-def _check_data(snapshot: Snapshot, service: types.Service) -> None:
+def _check_data_is_copyable(snapshot: Snapshot, service: types.Service) -> None:
     """Raises FailedPrecondition if the swarm can copy none of a database's data.
 
     A rehearsal would prove nothing with an empty database."""
@@ -100,7 +100,7 @@ def _check_data(snapshot: Snapshot, service: types.Service) -> None:
         )
 
 
-def _sources(
+def _original_volumes(
     snapshot: Snapshot,
     name: str,
     clone: StackCopy,
@@ -117,11 +117,11 @@ def _sources(
     for service_name, service in originals.items():
         forms = [spec for spec in specs if spec.name == service_name]
         if forms and not clone.from_backups:
-            sources |= {own(lost): other for lost, other in _stand_ins(snapshot, service, forms)}
+            sources |= {own(lost): other for lost, other in _substitute_volumes(snapshot, service, forms)}
     return sources
 
 
-def _stand_ins(
+def _substitute_volumes(
     snapshot: Snapshot, service: types.Service, forms: Sequence[types.ServiceSpec]
 ) -> Iterator[tuple[str, str]]:
     """Yields pairs of volume names: a volume of a replica that is not ready, and the volume to copy in its place.
@@ -138,7 +138,9 @@ def _stand_ins(
             yield in_slot(mount.source, service.spec.name, lost), in_slot(mount.source, service.spec.name, spare)
 
 
-def _mounted(specs: Sequence[types.ServiceSpec], known: Collection[str]) -> dict[str, list[types.ServiceSpec]]:
+def _services_by_volume(
+    specs: Sequence[types.ServiceSpec], known: Collection[str]
+) -> dict[str, list[types.ServiceSpec]]:
     """Maps each volume name to the services that mount it.
 
     A name whose template depends on the node expands to all matching `known` names."""
@@ -154,7 +156,7 @@ def _mounted(specs: Sequence[types.ServiceSpec], known: Collection[str]) -> dict
     return found
 
 
-def _named_after_stack(name: str, clone: StackCopy, own: str, volumes: Sequence[str]) -> str:
+def _match_original_volume(name: str, clone: StackCopy, own: str, volumes: Sequence[str]) -> str:
     """Returns the original's volume that corresponds to the clone's volume `own`, or "" if there is none.
 
     This is for volumes whose names contain the stack's name, as with `./uploads` or `name: ${STACK}-data`."""
@@ -168,7 +170,7 @@ def _named_after_stack(name: str, clone: StackCopy, own: str, volumes: Sequence[
     return found[0] if found else ""
 
 
-def _needed_holders(snapshot: Snapshot, volume: str, mounting: Sequence[types.ServiceSpec]) -> list[types.Node]:
+def _nodes_to_copy_on(snapshot: Snapshot, volume: str, mounting: Sequence[types.ServiceSpec]) -> list[types.Node]:
     """The nodes whose volume of this name the clone copies.
 
     If several nodes have a volume of this name, the clone needs no more of them than it has tasks."""

@@ -11,10 +11,10 @@ from swarm.specs.manifests import is_hook
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
-from orchestrator.core.services.replica_checks import check_replica_volumes, with_stand_ins
+from orchestrator.core.services.replica_checks import check_replica_volumes, snapshot_with_specs
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.features.delivery.releases.contents import (
-    captured,
+    capture_stack,
     current_objects,
     differences,
     service_named,
@@ -22,10 +22,10 @@ from orchestrator.features.delivery.releases.contents import (
 )
 from orchestrator.features.delivery.releases.draft import Draft, StillHeld
 from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory
-from orchestrator.features.delivery.releases.hooks import event_of, replaces_tasks, with_hooks
+from orchestrator.features.delivery.releases.hooks import helm_event_of, replaces_tasks, with_hooks
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.rollbacks import return_to
-from orchestrator.features.delivery.releases.scope import changed_by
+from orchestrator.features.delivery.releases.scope import services_changed_by
 from orchestrator.stacks.execution import NOTHING_DEPLOYED, refuse
 from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.messages import size_problem
@@ -49,13 +49,13 @@ def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float
     """Begins a release of `stack`, which has valid specs with pinned images. Raises SwarmError."""
     history = ReleaseHistory(snapshot, stack.name, ids)
     history.adopt(now)
-    stack = _with_retries(snapshot, stack)
+    stack = _with_failed_jobs_rerun(snapshot, stack)
     if any(map(is_hook, stack.services)) and not options.restores:
         stack = _with_hooks(history, stack, options, now)
-    trial = _try(snapshot, stack, options.new_release(), now, ids)
+    trial = _try_on_draft(snapshot, stack, options.new_release(), now, ids)
     if not options.restores:
         _check_replicas(snapshot, stack, trial)
-    if trial.is_whole and not trial.pruned and history.releases and _repeats_last(history, trial.draft, stack):
+    if trial.is_whole and not trial.pruned and history.releases and _repeats_last_release(history, trial.draft, stack):
         shown = trial.draft.release
         shown.stack, shown.number, shown.state = stack.name, history.last.number, history.last.state
         shown.pruning = history.last.pruning
@@ -78,7 +78,7 @@ def roll_back(
 
     A dry run only returns the report lines and warnings. Raises SwarmError."""
     snapshot, release = history.snapshot, return_to(history, target, options, empty)
-    trial = _try(snapshot, stack_of(history.snapshot, release), release, now, history.ids)
+    trial = _try_on_draft(snapshot, stack_of(history.snapshot, release), release, now, history.ids)
     if not dry_run:
         return Submitted(history.commits(), release)
     shown = trial.draft.release
@@ -94,7 +94,7 @@ def check_size(snapshot: Snapshot, stack: Stack) -> None:
         raise ResourceExhausted(problem)
 
 
-def _with_retries(snapshot: Snapshot, stack: Stack) -> Stack:
+def _with_failed_jobs_rerun(snapshot: Snapshot, stack: Stack) -> Stack:
     """Returns a copy of `stack` in which a job whose last run failed runs again, even if its spec is the same."""
     stack = deepcopy(stack)
     for spec in stack.services:
@@ -110,10 +110,10 @@ def _with_hooks(history: ReleaseHistory, stack: Stack, options: ReleaseOptions, 
     A deployment that replaces no tasks runs no hooks, and leaves their order as it is."""
     snapshot, same = history.snapshot, deepcopy(stack)
     keep_order(same, current_objects(snapshot))
-    trial = _try(snapshot, same, options.new_release(), now, history.ids)
+    trial = _try_on_draft(snapshot, same, options.new_release(), now, history.ids)
     if trial.is_whole and not any(replaces_tasks(snapshot, trial.draft.snapshot, spec.name) for spec in stack.services):
         return same
-    return with_hooks(stack, event_of(snapshot, history.name, history.releases))
+    return with_hooks(stack, helm_event_of(snapshot, history.name, history.releases))
 
 
 class _Trial(NamedTuple):
@@ -122,7 +122,7 @@ class _Trial(NamedTuple):
     is_whole: bool  # false if a step has to wait for old tasks
 
 
-def _try(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: IdSource) -> _Trial:
+def _try_on_draft(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: IdSource) -> _Trial:
     """Plans the release and tries its steps on a draft, without committing them. Raises what the steps would raise."""
     planned = plan(stack, current_objects(snapshot), prune=bool(release.pruning))
     closing = "Nothing was rolled back." if release.source else NOTHING_DEPLOYED
@@ -138,20 +138,20 @@ def _try(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: Id
 
 
 def _check_replicas(snapshot: Snapshot, stack: Stack, trial: _Trial) -> None:
-    after = trial.draft.snapshot if trial.is_whole else with_stand_ins(trial.draft.snapshot, stack.services)
+    after = trial.draft.snapshot if trial.is_whole else snapshot_with_specs(trial.draft.snapshot, stack.services)
     try:
         check_replica_volumes(snapshot, after, (spec.name for spec in stack.services))
     except FailedPrecondition as error:
         refuse([error], NOTHING_DEPLOYED)
 
 
-def _repeats_last(history: ReleaseHistory, trial: Draft, stack: Stack) -> bool:
+def _repeats_last_release(history: ReleaseHistory, trial: Draft, stack: Stack) -> bool:
     last = history.last
     if has_failed(last) or last.state == stacks.RELEASE_STATE_PENDING:
         return False
     names = {spec.name for spec in stack.services}
-    if any(each is not last or not changed_by(each) <= names for each in history.unfinished):
+    if any(each is not last or not services_changed_by(each) <= names for each in history.unfinished):
         return False  # its client would wait for the release of another
-    before, after = (captured(each, history.name) for each in (trial.base, trial.snapshot))
+    before, after = (capture_stack(each, history.name) for each in (trial.base, trial.snapshot))
     has_same_volumes = current_objects(trial.base).volumes == current_objects(trial.snapshot).volumes
     return has_same_volumes and before == after and not any(differences(stack_of(history.snapshot, last), after))

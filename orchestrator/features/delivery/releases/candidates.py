@@ -13,10 +13,10 @@ from orchestrator.features.delivery.releases.history import end
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.states import has_outcome, is_waiting, shrink
 
-KEPT = 5  # finished rehearsals of each stack, besides the last scheduled one
+KEPT_REHEARSALS = 5  # finished rehearsals of each stack, besides the last scheduled one
 
 
-def numbered(snapshot: Snapshot, name: str, options: ReleaseOptions, ids: IdSource) -> Release:
+def new_rehearsal_record(snapshot: Snapshot, name: str, options: ReleaseOptions, ids: IdSource) -> Release:
     made = options.new_release()
     made.id, made.stack, made.state = ids(), name, stacks.RELEASE_STATE_PENDING
     made.source = stacks.RELEASE_SOURCE_DEPLOY
@@ -24,11 +24,14 @@ def numbered(snapshot: Snapshot, name: str, options: ReleaseOptions, ids: IdSour
     return made
 
 
-def added(snapshot: Snapshot, rehearsal: Release) -> list[Change]:
+def add_rehearsal_record(snapshot: Snapshot, rehearsal: Release) -> list[Change]:
     earlier = snapshot.releases.rehearsals_of(rehearsal.stack)
     finished = [each for each in earlier if has_outcome(each) and not is_waiting(each)]
     scheduled = [each for each in finished if each.rehearsal.is_scheduled][-1:]
-    return [Create(rehearsal), *(Remove(kinds.RELEASE, each.id) for each in finished[:-KEPT] if each not in scheduled)]
+    return [
+        Create(rehearsal),
+        *(Remove(kinds.RELEASE, each.id) for each in finished[:-KEPT_REHEARSALS] if each not in scheduled),
+    ]
 
 
 def options_of(rehearsal: Release) -> ReleaseOptions:

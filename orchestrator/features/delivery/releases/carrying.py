@@ -18,7 +18,7 @@ from swarm.concurrency.supervision import ROUTINE, Errors, Supervisor
 
 from orchestrator.core.store import Snapshot, Store, Transactions, kinds
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
-from orchestrator.core.store.threads import in_thread
+from orchestrator.core.store.threads import run_scan
 from orchestrator.features.delivery.releases.history import Commits, reap
 from orchestrator.features.delivery.releases.progression import RECHECK, Advance, advance, give_up, needs_leader
 from orchestrator.stacks.states import is_finished
@@ -73,7 +73,7 @@ class Carrier:
         """Takes all steps of the release that are due, and raises nothing.
 
         Returns the seconds until it should be called again."""
-        take = partial(self._take, release_id, advance)
+        take = partial(self._take_step, release_id, advance)
         try:
             while (step := await self.retry(take, on=(Exception,), backoff=STEP_RETRIES)).commits:
                 pass
@@ -81,18 +81,18 @@ class Carrier:
             trace = None if isinstance(error, SwarmError) else error
             log.error("release %s cannot continue: %s", release_id, error, exc_info=trace)
             with suppress(SwarmError):  # the next attempt tries both again
-                await self._take(release_id, partial(give_up, error=error))
+                await self._take_step(release_id, partial(give_up, error=error))
             return RECHECK
         return step.wait
 
-    async def _take(self, release_id: str, decide: Callable[..., Advance]) -> Advance:
+    async def _take_step(self, release_id: str, decide: Callable[..., Advance]) -> Advance:
         async with self.writing:
             snapshot = self.store.snapshot()
             if (release := snapshot.releases.get(release_id)) is None:
                 return Advance([])
             with suppress(OutcomeUnknown, Unavailable):  # the managers have a problem, and the release has none
                 decide = partial(decide, release=release, now=self.clock.wall(), ids=self.ids)
-                step = await in_thread(snapshot, decide, about=release)
+                step = await run_scan(snapshot, decide, about=release)
                 with acting_for(release.actor):
                     await self.commit(step.commits)
                 return step
@@ -108,7 +108,7 @@ class Carrier:
     async def write(self, decide: Callable[[Snapshot], Commits]) -> bool:
         """Takes the write lock, and commits the transactions that `decide` returns. Returns whether it wrote something."""
         async with self.writing:
-            commits = list(filter(None, await in_thread(self.store.snapshot(), decide)))
+            commits = list(filter(None, await run_scan(self.store.snapshot(), decide)))
             await run_shielded(self.commit(commits))  # the first transaction may end the caller's job
             return bool(commits)
 
@@ -123,7 +123,7 @@ class Carrier:
         with self.store.changes(*watched) as watch:
             while True:
                 async with self.writing:
-                    decision = await in_thread(self.store.snapshot(), partial(reap, now=self.clock.wall()))
+                    decision = await run_scan(self.store.snapshot(), partial(reap, now=self.clock.wall()))
                     with suppress(OutcomeUnknown, Unavailable):  # the next leader repeats it
                         await self.transactions.commit_in_parts(decision.changes)
                 await asyncio.sleep(IDLE_PAUSE)

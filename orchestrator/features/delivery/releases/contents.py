@@ -37,7 +37,7 @@ def service_named(snapshot: Snapshot, name: str) -> Service | None:
     return next((service for service in snapshot.services.named(name) if not service.removing), None)
 
 
-def captured(snapshot: Snapshot, name: str, *, without: Collection[str] = ()) -> Stack:
+def capture_stack(snapshot: Snapshot, name: str, *, without: Collection[str] = ()) -> Stack:
     """Returns the stack as it is now: copies of the specs of the services, networks, secrets and configs with its
     label.
 
@@ -55,7 +55,7 @@ def captured(snapshot: Snapshot, name: str, *, without: Collection[str] = ()) ->
     return Stack(name, networks=owned("network"), secrets=owned("secret"), configs=owned("config"), services=services)
 
 
-def loaded(snapshot: Snapshot, name: str, contents: StackContents) -> Stack:
+def load_stack(snapshot: Snapshot, name: str, contents: StackContents) -> Stack:
     """Builds a stack from `contents`, with the data of its stored files.
 
     Raises NotFound if a request names a file that was not staged for this stack."""
@@ -70,7 +70,7 @@ def loaded(snapshot: Snapshot, name: str, contents: StackContents) -> Stack:
 
 
 def stack_of(snapshot: Snapshot, release: Release) -> Stack:
-    return loaded(snapshot, release.stack, release.contents)
+    return load_stack(snapshot, release.stack, release.contents)
 
 
 def differences(old: Stack, new: Stack, *, ignored: Collection[str] = ()) -> Iterator[str]:
@@ -107,7 +107,7 @@ def source_drift(snapshot: Snapshot, source: Source) -> Iterator[str]:
     ]
     if not served:
         return
-    released, current = stack_of(snapshot, served[-1]), captured(snapshot, source.spec.name)
+    released, current = stack_of(snapshot, served[-1]), capture_stack(snapshot, source.spec.name)
     if source.spec.images.release:
         for spec in (*released.services, *current.services):
             spec.task.container.image_digest = ""

@@ -16,24 +16,24 @@ from orchestrator.core.services.verdicts import has_crashed
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_serving
 from orchestrator.features.delivery.releases.history import ReleaseHistory, end
-from orchestrator.features.delivery.releases.scope import changed_by
+from orchestrator.features.delivery.releases.scope import services_changed_by
 from orchestrator.stacks.states import FIRST_MINUTES, has_served
 
 
-def is_watched(snapshot: Snapshot, release: stacks.Release, now: float) -> bool:
+def is_watched_for_crashes(snapshot: Snapshot, release: stacks.Release, now: float) -> bool:
     """Whether crashes, or a recovery from them, may still change the state of a finished release."""
     if release.is_crashing:
-        return any(entry.name == release.failed_service for entry, _ in _running(snapshot, release))
+        return any(entry.name == release.failed_service for entry, _ in _services_still_on_release(snapshot, release))
     is_young = now < seconds_of(release.meta.updated_at) + FIRST_MINUTES
-    return has_served(release) and is_young and any(_running(snapshot, release))
+    return has_served(release) and is_young and any(_services_still_on_release(snapshot, release))
 
 
 def reassess(history: ReleaseHistory, release: stacks.Release, now: float) -> None:
     snapshot = history.snapshot
-    for entry, service in _running(snapshot, release):
+    for entry, service in _services_still_on_release(snapshot, release):
         crash = last_crash(snapshot, service, now)
         if release.is_crashing:
-            serves = any(map(is_serving, snapshot.heard_tasks(service.id)))
+            serves = any(map(is_serving, snapshot.tasks_except_on_silent_nodes(service.id)))
             if entry.name == release.failed_service and crash is None and serves:
                 changed = history.edit(release)
                 changed.state, changed.is_crashing = stacks.RELEASE_STATE_SERVED, False
@@ -41,7 +41,7 @@ def reassess(history: ReleaseHistory, release: stacks.Release, now: float) -> No
         elif crash is not None and (at := seconds_of(crash.status.recorded_at)) > seconds_of(release.meta.updated_at):
             # A quick next release may contain the same new revision without changing it.
             is_new = at < seconds_of(snapshot.revisions[service.revision_id].meta.created_at) + FIRST_MINUTES
-            if (entry.decides or is_new) and not _began_later(history, release, service):
+            if (entry.decides or is_new) and not _has_later_release_before_crash(history, release, service):
                 changed = history.edit(release)
                 changed.is_crashing, changed.failed_service = True, entry.name
                 error = DeadlineExceeded(f"service {entry.name} keeps crashing: {crash.status.error}")
@@ -49,18 +49,20 @@ def reassess(history: ReleaseHistory, release: stacks.Release, now: float) -> No
                 return
 
 
-def _began_later(history: ReleaseHistory, release: stacks.Release, service: Service) -> bool:
+def _has_later_release_before_crash(history: ReleaseHistory, release: stacks.Release, service: Service) -> bool:
     """Whether a later release had changed the stack before the service first crashed.
 
     That release may have broken the service's data."""
     tasks = (each for each in history.snapshot.tasks.of_service(service.id) if each.revision_id == service.revision_id)
     crashes = (seconds_of(each.status.recorded_at) for each in filter(has_crashed, tasks))
     first = min(at for at in crashes if at > seconds_of(release.meta.updated_at))
-    later = (each for each in history.releases if each.number > release.number and changed_by(each))
+    later = (each for each in history.releases if each.number > release.number and services_changed_by(each))
     return any(seconds_of(each.meta.created_at) < first for each in later)
 
 
-def _running(snapshot: Snapshot, release: stacks.Release) -> Iterator[tuple[stacks.ReleasedService, Service]]:
+def _services_still_on_release(
+    snapshot: Snapshot, release: stacks.Release
+) -> Iterator[tuple[stacks.ReleasedService, Service]]:
     """Yields the services that have kept the release's revisions ever since, each with its entry in the release.
 
     If a later rollback has returned a service to that revision, the rollback is responsible for it instead."""

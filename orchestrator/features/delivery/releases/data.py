@@ -19,19 +19,19 @@ from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
 from orchestrator.core.services.databases import (
     downgrade_warning,
-    endangers_data,
     has_been_ready,
     has_only_added_since,
     is_other_version,
+    last_writing_revision,
     may_be_database,
     may_convert_data,
     may_have_written,
-    opened_revision,
     removed_databases,
+    rollback_endangers_data,
 )
-from orchestrator.core.services.revisions import replaces
+from orchestrator.core.services.revisions import requires_new_tasks
 from orchestrator.core.services.rollbacks import restored_spec
-from orchestrator.core.services.verdicts import last_served
+from orchestrator.core.services.verdicts import last_served_revision_id
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_confirmed_stopped, is_healthy, is_live, is_unplaceable
 from orchestrator.features.delivery.releases.scope import keep_objects
@@ -60,7 +60,11 @@ def interrupted_jobs(before: Snapshot, after: Snapshot, stack: str, pruned: Coll
 def _is_replaced(before: Snapshot, after: Snapshot, old: types.Service) -> bool:
     new = after.services[old.id]
     is_run_ended = new.runs != old.runs  # by a rollback
-    return new.removing or is_run_ended or replaces(after.revisions[new.revision_id], before.revisions[old.revision_id])
+    return (
+        new.removing
+        or is_run_ended
+        or requires_new_tasks(after.revisions[new.revision_id], before.revisions[old.revision_id])
+    )
 
 
 def former_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.ServiceSpec) -> tuple[str, str] | None:
@@ -84,7 +88,7 @@ def former_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.Service
     return None
 
 
-def last_opened(snapshot: Snapshot, service: types.Service) -> types.ServiceSpec | None:
+def spec_that_last_opened_data(snapshot: Snapshot, service: types.Service) -> types.ServiceSpec | None:
     """Returns the spec of the version that last opened a database's data, as far as the service itself knows.
 
     Returns None if the service is not a database."""
@@ -92,7 +96,9 @@ def last_opened(snapshot: Snapshot, service: types.Service) -> types.ServiceSpec
         return None
     if is_automatic_rollback(service) and role_of(snapshot, service).is_undeclared:
         return service.spec  # its failure action has allowed that version to return
-    revision = opened_revision(snapshot, service) or snapshot.revisions.get(last_served(snapshot, service))
+    revision = last_writing_revision(snapshot, service) or snapshot.revisions.get(
+        last_served_revision_id(snapshot, service)
+    )
     return None if revision is None else revision.spec
 
 
@@ -102,11 +108,11 @@ def _is_database(snapshot: Snapshot, service: types.Service) -> bool:
     A renamed database is recognized by its data, even before it has opened a port."""
     stack = Stack(service.spec.labels.get(STACK_LABEL, ""), services=[service.spec])
     return may_convert_data(snapshot, service) or any(
-        _heir(snapshot, stack, each) for each in removed_databases(snapshot, stack.name)
+        _successor_of(snapshot, stack, each) for each in removed_databases(snapshot, stack.name)
     )
 
 
-def _heir(snapshot: Snapshot, stack: Stack, database: types.ServiceSpec) -> types.ServiceSpec | None:
+def _successor_of(snapshot: Snapshot, stack: Stack, database: types.ServiceSpec) -> types.ServiceSpec | None:
     """Returns the service of `stack` that takes over the data of `database`, or None.
 
     That is the service with the same name or, after a rename, another service that writes the same data."""
@@ -119,13 +125,15 @@ def _heir(snapshot: Snapshot, stack: Stack, database: types.ServiceSpec) -> type
 
     if namesake := next((spec for spec in stack.services if spec.name == database.name and is_writer(spec)), None):
         return namesake
-    beside = _ever_beside(snapshot, stack.name, database.name)  # these only share its data, for example to back it up
+    beside = _services_released_with(
+        snapshot, stack.name, database.name
+    )  # these only share its data, for example to back it up
     others = (spec for spec in stack.services if spec.name not in beside and is_writer(spec))
     renamed = [spec for spec in others if common_data(spec, database)]
     return max(renamed, key=lambda spec: is_same_program(spec, database), default=None)
 
 
-def _ever_beside(snapshot: Snapshot, stack: str, name: str) -> set[str]:
+def _services_released_with(snapshot: Snapshot, stack: str, name: str) -> set[str]:
     """Returns the names of all services in the stack's releases that contain the service `name`."""
     releases = ({spec.name for spec in each.contents.services} for each in snapshot.releases.named(stack))
     return {other for names in releases if name in names for other in names}
@@ -139,7 +147,7 @@ def is_opening_data(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
     for service in services_of(snapshot, stack.name):
         if service.waiting or service.stopped or is_paused(service) or not _is_database(snapshot, service):
             continue
-        heir = _heir(snapshot, stack, service.spec)
+        heir = _successor_of(snapshot, stack, service.spec)
         if heir is None or not is_other_version(heir, service.spec) or has_been_ready(snapshot, service):
             continue
         tasks = list(filter(is_live, snapshot.tasks.of_service(service.id)))
@@ -150,7 +158,7 @@ def is_opening_data(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
     return False
 
 
-def keep_databases(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
+def keep_database_versions(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
     """Edits `stack` so that each database keeps the version that last opened its data.
 
     Returns a warning for each, by service name."""
@@ -176,7 +184,7 @@ def with_version(spec: types.ServiceSpec, opened: types.ServiceSpec) -> types.Se
     return made
 
 
-def fallback_of(snapshot: Snapshot, rollback: Release, entry: ReleasedService) -> types.ServiceSpec | None:
+def fallback_spec(snapshot: Snapshot, rollback: Release, entry: ReleasedService) -> types.ServiceSpec | None:
     """Returns the spec that a service goes back to if the rollback breaks it.
 
     None if the service must stay as it is."""
@@ -184,10 +192,10 @@ def fallback_of(snapshot: Snapshot, rollback: Release, entry: ReleasedService) -
     if service.update_status.state == types.UPDATE_STATE_PAUSED:
         return None  # the update of another command has failed, and not the rollback
     if worked := snapshot.revisions.get(entry.worked_revision_id):
-        stays = endangers_data(snapshot, service, worked.spec) and has_been_ready(snapshot, service)
+        stays = rollback_endangers_data(snapshot, service, worked.spec) and has_been_ready(snapshot, service)
         return None if stays else restored_spec(snapshot, service, worked)[0]
     for opened in rollback.opened:  # the rollback has renamed it
-        is_heir = _heir(snapshot, Stack(rollback.stack, services=[service.spec]), opened) is not None
+        is_heir = _successor_of(snapshot, Stack(rollback.stack, services=[service.spec]), opened) is not None
         if is_heir and is_other_version(service.spec, opened) and not has_been_ready(snapshot, service):
             return with_version(service.spec, opened)
     return None
@@ -200,11 +208,13 @@ def downgrade_warnings(snapshot: Snapshot, stack: Stack) -> list[str]:
 def _downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[types.ServiceSpec, types.ServiceSpec]]:
     """Yields each spec of `stack` that would run on data which another version of the database has opened, with that
     version's spec."""
-    running = ((last_opened(snapshot, service), service) for service in services_of(snapshot, stack.name))
+    running = (
+        (spec_that_last_opened_data(snapshot, service), service) for service in services_of(snapshot, stack.name)
+    )
     removed = ((opened, None) for opened in removed_databases(snapshot, stack.name))
     seen: set[str] = set()
     for opened, service in (*running, *removed):
-        if opened and (heir := _heir(snapshot, stack, opened)) and heir.name not in seen:
+        if opened and (heir := _successor_of(snapshot, stack, opened)) and heir.name not in seen:
             seen.add(heir.name)
             if is_other_version(heir, opened) and not (service and _has_only_added(snapshot, service, heir)):
                 yield heir, opened

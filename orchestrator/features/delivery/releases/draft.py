@@ -24,19 +24,19 @@ from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.objects import networks, plain
 from orchestrator.core.objects.logins import with_service_login
 from orchestrator.core.services import changes as services
-from orchestrator.core.services.closed_paths import closed_notes
+from orchestrator.core.services.closed_paths import describe_closed_paths
 from orchestrator.core.services.edits import with_edits
 from orchestrator.core.services.gate import Admitted, check_transaction
 from orchestrator.core.services.splits import split_warnings
-from orchestrator.core.services.verdicts import is_held_back, last_served
+from orchestrator.core.services.verdicts import is_stuck_in_paused_update, last_served_revision_id
 from orchestrator.core.store import Change, Create, Key, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.core.store.changes import key_of_change, to_action
 from orchestrator.core.store.hidden import values_at
 from orchestrator.core.volumes.anonymous import written_path
 from orchestrator.features.delivery.releases.contents import current_objects, service_named
-from orchestrator.features.delivery.releases.data import former_writer, last_opened
+from orchestrator.features.delivery.releases.data import former_writer, spec_that_last_opened_data
 from orchestrator.features.delivery.releases.history import TRANSACTION_BYTES, TRANSACTION_CHANGES
-from orchestrator.features.delivery.releases.hooks import event_of, without_undue_run
+from orchestrator.features.delivery.releases.hooks import helm_event_of, skip_hook_unless_due
 from orchestrator.features.delivery.releases.outcomes import is_broken
 from orchestrator.features.delivery.releases.reverting import as_rollback
 from orchestrator.stacks import plan
@@ -148,7 +148,9 @@ class Draft:
             reference=step.stored.id, spec=packed(step.spec), version=step.stored.meta.version
         )
         changes = plain.update_object(self.snapshot, kinds.KINDS[step.kind], request, ids=self.ids)
-        self._add([self._as_version(each.object) if isinstance(each, Create) else each for each in changes])
+        self._add(
+            [self._store_as_newest_version(each.object) if isinstance(each, Create) else each for each in changes]
+        )
         return bool(changes)
 
     def edit_service(self, name: str, edit: Callable[[types.ServiceSpec], types.ServiceSpec]) -> None:
@@ -161,7 +163,7 @@ class Draft:
     def remove(self, step: plan.Remove) -> None:
         if step.kind == "service":
             service = self.snapshot.services[step.stored.id]
-            opened = last_opened(self.snapshot, service)
+            opened = spec_that_last_opened_data(self.snapshot, service)
             if path := written_path(self.snapshot, service):
                 back = swarmctl("stack rollback {}", self.release.stack)
                 self._warn(
@@ -175,7 +177,7 @@ class Draft:
         else:
             self._add(plain.remove_object(self.snapshot, kinds.KINDS[step.kind], step.stored))
 
-    def _as_version(self, new: Any) -> Change:
+    def _store_as_newest_version(self, new: Any) -> Change:
         """Returns the change that stores `new` as the newest version of its object.
 
         An earlier version with the same content becomes the newest again, so the tasks that still have it stay."""
@@ -183,7 +185,7 @@ class Draft:
         for old in reversed(self.snapshot.table(kind).versions(new.spec.name)):
             is_same = values_at(old, kind.versioned) == values_at(new, kind.versioned)
             # The reaper may be removing a version that no revision names.
-            if is_same and (kind, old.id) in self._used:
+            if is_same and (kind, old.id) in self._objects_used_by_revisions:
                 return Update(kind.message(id=old.id, meta=old.meta, spec=new.spec, number=new.number))
         return Create(new)
 
@@ -198,13 +200,13 @@ class Draft:
             raise InUse(
                 f'service "{spec.name}" cannot write to {held[1]} while a task of service "{held[0]}" may still do so'
             )
-        changes, warnings = self._admitted(old, spec, take_routes=bool(step.taken))
+        changes, warnings = self._create_or_update_service(old, spec, take_routes=bool(step.taken))
         if self.release.restores:
             changes = as_rollback(snapshot, spec.name, changes, self.release, self.now, ids=self.ids)
         elif is_hook(spec):
             stack = spec.labels[STACK_LABEL]
-            event = event_of(snapshot, stack, snapshot.releases.of_stack(stack))
-            changes = without_undue_run(snapshot, spec.name, changes, event, self.now)
+            event = helm_event_of(snapshot, stack, snapshot.releases.of_stack(stack))
+            changes = skip_hook_unless_due(snapshot, spec.name, changes, event, self.now)
         if old.stopped and spec.name in self.release.awaited:  # a user has stopped the job for this release
             (new,) = snapshot.with_changes(changes).services.named(spec.name)
             changes = merge_changes([*changes, Update(with_stopped(new, False))])
@@ -219,7 +221,7 @@ class Draft:
         self._record(old, new, warnings)
         return new.spec != old.spec
 
-    def _admitted(self, old: types.Service, spec: types.ServiceSpec, *, take_routes: bool) -> Admitted:
+    def _create_or_update_service(self, old: types.Service, spec: types.ServiceSpec, *, take_routes: bool) -> Admitted:
         if not old.id:
             return services.create_service(self.snapshot, spec, ids=self.ids, take_routes=take_routes, in_release=True)
         if old.update_status.state == types.UPDATE_STATE_ROLLBACK_COMPLETED and old.spec.mode != spec.mode:
@@ -241,15 +243,15 @@ class Draft:
             self._entries[new.spec.name] = self.release.services.add(name=new.spec.name)
         entry = self._entries[new.spec.name]
         entry.id, entry.revision_id = new.id, new.revision_id
-        is_still_paused = is_held_back(self.snapshot, new)
+        is_still_paused = is_stuck_in_paused_update(self.snapshot, new)
         # If the same files are deployed again, as when CI retries, their earlier pause fails this release too.
         if new.spec != old.spec or not is_still_paused:
             entry.before.CopyFrom(new.update_status)
         entry.decides |= new.spec != old.spec or new.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED
         entry.routes_changed |= bool(old.id) and new.spec.routes != old.spec.routes
-        if self.release.restores and old.id and new.revision_id != old.revision_id and self._has_worked(old):
+        if self.release.restores and old.id and new.revision_id != old.revision_id and self._can_fall_back_to(old):
             is_update = new.update_status.state == types.UPDATE_STATE_UPDATING  # it keeps an unfinished change
-            entry.worked_revision_id = last_served(self.snapshot, old) if is_update else old.revision_id
+            entry.worked_revision_id = last_served_revision_id(self.snapshot, old) if is_update else old.revision_id
         if is_still_paused:
             warnings = [
                 *warnings,
@@ -266,15 +268,15 @@ class Draft:
         self.release.warnings.extend(each for each in dict.fromkeys(warnings) if each not in self.release.warnings)
 
     @cached_property
-    def _used(self) -> set[Key]:
+    def _objects_used_by_revisions(self) -> set[Key]:
         """The keys of the objects, such as secrets and configs, that any stored revision of a service uses."""
-        return {key for revision in self.base.revisions for key in kinds.used_by(revision.spec)}
+        return {key for revision in self.base.revisions for key in kinds.keys_used_by(revision.spec)}
 
     @cached_property
     def _counts(self) -> TaskCounts:
         return TaskCounts(self.base)
 
-    def _has_worked(self, old: types.Service) -> bool:
+    def _can_fall_back_to(self, old: types.Service) -> bool:
         """Whether the service may return to its version `old` if this rollback breaks it.
 
         The version must not be known to fail. A rollback that itself undoes a rollback has no fallback."""
@@ -299,7 +301,7 @@ class Draft:
                     self.base.with_changes(merged)
                 except (AlreadyExists, Conflict) as error:
                     raise TransactionFull from error
-        self._warn(closed_notes(self.snapshot, changes))
+        self._warn(describe_closed_paths(self.snapshot, changes))
         self.snapshot, self.changes, self._size = after, merged, size
         self._keys |= keys
 

@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import Service
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.services.rollbacks import restored_spec
-from orchestrator.core.services.verdicts import last_served
+from orchestrator.core.services.verdicts import last_served_revision_id
 from orchestrator.core.store import (
     Change,
     Create,
@@ -34,16 +34,22 @@ from orchestrator.core.store import (
     merge_changes,
 )
 from orchestrator.core.store.changes import key_of_change, split_changes
-from orchestrator.features.delivery.releases.contents import captured, differences, stack_of
-from orchestrator.features.delivery.releases.outcomes import serves
-from orchestrator.features.delivery.releases.scope import changed_by, keep_objects, named_by, taken_from, with_user
+from orchestrator.features.delivery.releases.contents import capture_stack, differences, stack_of
+from orchestrator.features.delivery.releases.outcomes import is_converged_and_stable
+from orchestrator.features.delivery.releases.scope import (
+    describe_release,
+    keep_objects,
+    services_changed_by,
+    services_named_by,
+    services_taken_over,
+)
 from orchestrator.stacks.messages import as_contents
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_ever_served, has_failed, has_outcome, has_served, is_finished
 
 KEPT_RELEASES = 10  # the newest of each stack
 KEPT_SERVED = 3  # deployments that served, however many have failed since
-STAGED_FOR = 600.0  # seconds for which a file waits for its release
+STAGED_FILE_LIFETIME = 600.0  # seconds for which a file waits for its release
 TRANSACTION_BYTES = 900 << 10
 TRANSACTION_CHANGES = 2000  # the event loop follows a transaction in one callback
 MAX_ERROR = 2000  # characters
@@ -114,11 +120,11 @@ class ReleaseHistory:
         stack = stack_of(self.snapshot, release)
         earlier = [each for each in self.releases if each.number < release.number]
         served = list(filter(has_served, earlier))
-        tried = {name for each in earlier for name in changed_by(each)} - _vouched_by(release)
+        tried = {name for each in earlier for name in services_changed_by(each)} - _services_proved_by(release)
         if not served:
             return stack
         for spec in [each for each in stack.services if each.name in tried]:
-            source = next((each for each in reversed(served) if spec.name in _vouched_by(each)), served[0])
+            source = next((each for each in reversed(served) if spec.name in _services_proved_by(each)), served[0])
             stack.services.remove(spec)
             if good := next((each for each in source.contents.services if each.name == spec.name), None):
                 stack.services.append(deepcopy(good))
@@ -135,11 +141,15 @@ class ReleaseHistory:
         touched = {spec.name for spec in stack.services}
         is_whole = release.pruning and release.source != stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
         for other in self.unfinished:
-            own = changed_by(other) - taken_from(other, self.releases).keys()
+            own = services_changed_by(other) - services_taken_over(other, self.releases).keys()
             if is_whole or (own and own <= touched):
                 self.edit(other).ClearField("pruning")
                 if not has_outcome(other):
-                    end(self.edit(other), stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"{with_user(release)} began"))
+                    end(
+                        self.edit(other),
+                        stacks.RELEASE_STATE_SUPERSEDED,
+                        Conflict(f"{describe_release(release)} began"),
+                    )
         self.releases.append(release)
         self.set_contents(release, stack)
         return release
@@ -150,7 +160,7 @@ class ReleaseHistory:
         Its state becomes UPDATING."""
         self.set_contents(release, stack)
         release.state = stacks.RELEASE_STATE_UPDATING
-        others = {spec.name for spec in stack.services} - _vouched_by(release)
+        others = {spec.name for spec in stack.services} - _services_proved_by(release)
         release.changes[:] = differences(self.served_stack(), stack, ignored=others)
         release.ClearField("logins")
 
@@ -161,9 +171,11 @@ class ReleaseHistory:
         services = services_of(self.snapshot, self.name)
         # A paused release was accepted, so a later failure must not undo its other services.
         is_broken = self.releases and has_failed(self.last) and self.last.state != stacks.RELEASE_STATE_PAUSED
-        if is_broken and not all(serves(self.snapshot, each, now) or self._is_taken_over(each) for each in services):
+        if is_broken and not all(
+            is_converged_and_stable(self.snapshot, each, now) or self._is_taken_over(each) for each in services
+        ):
             return
-        stack = captured(self.snapshot.with_changes(self._without_unserved(services)), self.name)
+        stack = capture_stack(self.snapshot.with_changes(self._revert_unserved_updates(services)), self.name)
         if (stack.services or self.served) and any(differences(self.served_stack(), stack)):
             release = self.add(Release(source=stacks.RELEASE_SOURCE_ADOPTED), stack)
             self.written(release, stack)
@@ -177,13 +189,13 @@ class ReleaseHistory:
         deployed = [each for each in self.releases if each.one_way or (has_served(each) and not each.restores)]
         kept = [*self.releases[-KEPT_RELEASES:], *deployed[-KEPT_SERVED:], *self.served[-1:], *self.unfinished]
         if len(self.releases) > KEPT_RELEASES:
-            kept += self._of_backups()
+            kept += self._releases_needed_by_backups()
         stack = copy_of(stack_named(self.snapshot, self.name))
         stack.last_release = self.last.number if self.releases else 0  # the first request may wait for approval
         records = stack_changes(self.snapshot, self.name, stack, self.ids)
         for release in self.releases:
             if any(release is each for each in kept):
-                records += saved(self.snapshot.releases.get(release.id), release)
+                records += changes_to_save(self.snapshot.releases.get(release.id), release)
             else:
                 records.append(Remove(kinds.RELEASE, release.id))
         whole = list(split_changes([*self._new_files, *writes, *records], TRANSACTION_BYTES))
@@ -191,7 +203,7 @@ class ReleaseHistory:
             return whole
         return list(filter(None, [*split_changes(self._new_files, TRANSACTION_BYTES), list(writes), records]))
 
-    def _of_backups(self) -> Iterator[Release]:
+    def _releases_needed_by_backups(self) -> Iterator[Release]:
         """Yields the releases that must be kept for restoring backups.
 
         A restore needs the release that ran when the backups were made. It also needs the next release, if that one
@@ -208,14 +220,14 @@ class ReleaseHistory:
         released = {each.revision_id for each in self.last.services}
         return self.last.state == stacks.RELEASE_STATE_SUPERSEDED and service.revision_id not in released
 
-    def _without_unserved(self, services: Sequence[Service]) -> Iterator[Change]:
+    def _revert_unserved_updates(self, services: Sequence[Service]) -> Iterator[Change]:
         """Yields changes that return each service to its last successful revision, if its current one has not succeeded
         yet."""
         released = {each.revision_id for each in self.served[-1].services} if self.served else set()
         for service in services:
             if service.revision_id in released:
                 continue
-            revision = self.snapshot.revisions.get(last_served(self.snapshot, service))
+            revision = self.snapshot.revisions.get(last_served_revision_id(self.snapshot, service))
             if revision and revision.id != service.revision_id and not self.snapshot.missing(revision.spec.task):
                 earlier = copy_of(service)
                 earlier.spec.CopyFrom(restored_spec(self.snapshot, service, revision)[0])
@@ -246,14 +258,14 @@ def end(release: Release, state: stacks.ReleaseState.ValueType, error: SwarmErro
     release.ClearField("logins")
 
 
-def _vouched_by(release: Release) -> set[str]:
+def _services_proved_by(release: Release) -> set[str]:
     """Returns the names of the services whose specs are known to work if this release has succeeded."""
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return {spec.name for spec in release.contents.services}
-    return named_by(release)
+    return services_named_by(release)
 
 
-def saved(stored: Any, obj: Any) -> list[Change]:
+def changes_to_save(stored: Any, obj: Any) -> list[Change]:
     return [Create(obj)] if stored is None else [] if obj is stored or obj == stored else [Update(obj)]
 
 
@@ -263,10 +275,10 @@ def stack_changes(snapshot: Snapshot, name: str, stack: stacks.Stack, ids: IdSou
     The record is created when it first has something to store."""
     if stack.ByteSize() and not stack.id:
         stack.id, stack.spec.name = ids(), name
-    return saved(snapshot.get(kinds.STACK, stack.id), stack) if stack.id else []
+    return changes_to_save(snapshot.get(kinds.STACK, stack.id), stack) if stack.id else []
 
 
-def preceded_by(changes: Sequence[Change], commits: Commits) -> Commits:
+def merge_into_commits(changes: Sequence[Change], commits: Commits) -> Commits:
     """Merges `changes` into `commits`, which were decided after them.
 
     The changes join the first transaction that writes one of their objects, or else the last one."""
@@ -318,6 +330,6 @@ def reap(snapshot: Snapshot, now: float) -> Decision:
     changes = [change for name in sorted(empty) for change in forget_stack(snapshot, name)]
     used = {file.file_id for each in snapshot.releases for file in (*each.contents.secrets, *each.contents.configs)}
     unused = (file for file in snapshot.table(kinds.RELEASE_FILE) if file.id not in used)
-    due = {file.id: seconds_of(file.meta.created_at) + STAGED_FOR for file in unused}
+    due = {file.id: seconds_of(file.meta.created_at) + STAGED_FILE_LIFETIME for file in unused}
     changes += [Remove(kinds.RELEASE_FILE, id_) for id_, at in sorted(due.items()) if at <= now]
     return Decision(tuple(changes), earliest(due.values()))

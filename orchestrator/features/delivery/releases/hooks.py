@@ -14,7 +14,7 @@ from swarm.v1.stacks_pb2 import RELEASE_STATE_PAUSED, Release
 
 from orchestrator.core.controllers.runs import last_run, skip_run
 from orchestrator.core.queries.clones import stack_named
-from orchestrator.core.services.revisions import replaces
+from orchestrator.core.services.revisions import requires_new_tasks
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, merge_changes
 from orchestrator.features.delivery.releases.contents import service_named
 from orchestrator.stacks.hooks import order_hooks
@@ -22,7 +22,7 @@ from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_ever_served
 
 
-def event_of(snapshot: Snapshot, stack: str, releases: Iterable[Release]) -> str:
+def helm_event_of(snapshot: Snapshot, stack: str, releases: Iterable[Release]) -> str:
     """Returns the Helm event of the stack's next release: "install" or "upgrade".
 
     For a clone it is always "upgrade", because a clone starts with the data of an installed stack."""
@@ -35,7 +35,11 @@ def event_of(snapshot: Snapshot, stack: str, releases: Iterable[Release]) -> str
 def replaces_tasks(before: Snapshot, after: Snapshot, name: str) -> bool:
     """Whether the service gets new tasks between the two snapshots. That is also true if the service is new."""
     old, new = service_named(before, name), service_named(after, name)
-    return old is None or new is None or replaces(after.revisions[new.revision_id], before.revisions[old.revision_id])
+    return (
+        old is None
+        or new is None
+        or requires_new_tasks(after.revisions[new.revision_id], before.revisions[old.revision_id])
+    )
 
 
 def with_hooks(stack: Stack, event: str) -> Stack:
@@ -50,7 +54,7 @@ def with_hooks(stack: Stack, event: str) -> Stack:
     return stack
 
 
-def without_undue_run(snapshot: Snapshot, name: str, changes: list[Change], event: str, now: float) -> list[Change]:
+def skip_hook_unless_due(snapshot: Snapshot, name: str, changes: list[Change], event: str, now: float) -> list[Change]:
     """Returns `changes`, amended to skip the hook's run if that is not due.
 
     `changes` write the hook with this name."""

@@ -16,16 +16,16 @@ from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import FileSpec, Service, ServiceSpec
 
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.services.edits import MAX_NAMED, commands_since, described, settings_of
+from orchestrator.core.services.edits import MAX_NAMED, commands_since, describe_edit, settings_of
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.features.delivery.releases.contents import by_name, captured
+from orchestrator.features.delivery.releases.contents import by_name, capture_stack
 from orchestrator.features.delivery.releases.scope import keep_objects
 from orchestrator.stacks.model import Kind, Stack
 
 _FILES: tuple[Kind, ...] = ("secret", "config")
 
 
-def kept_since(release: Release) -> int:
+def keep_edits_index(release: Release) -> int:
     """Returns the index in the Raft log after which the release does not overwrite the changes of other commands."""
     return release.keeps_edits_since or release.meta.created_index or maxsize  # a trial is not stored yet
 
@@ -42,10 +42,10 @@ class LaterEdits:
     _services: list[Service] = field(init=False)
 
     def __post_init__(self) -> None:
-        self._since, self._wanted = kept_since(self.release), by_name(self.stack, "service")
+        self._since, self._wanted = keep_edits_index(self.release), by_name(self.stack, "service")
         services = services_of(self.snapshot, self.stack.name)
-        self._services = [each for each in services if each.spec.name in self._wanted and self._settings(each)]
-        self._running = captured(self.snapshot, self.stack.name) if self._services else Stack(self.stack.name)
+        self._services = [each for each in services if each.spec.name in self._wanted and self._edited_settings(each)]
+        self._running = capture_stack(self.snapshot, self.stack.name) if self._services else Stack(self.stack.name)
         self._specs = by_name(self._running, "service")
 
     @property
@@ -71,7 +71,7 @@ class LaterEdits:
             differing = changed_settings(self._wanted[service.spec.name], self._specs[service.spec.name]) - {RESTART}
             for edit in commands_since(service, self._since):
                 if settings := differing.intersection(edit.settings):
-                    yield f"{described(edit, settings, service)} meanwhile, and release {self.release.number} keeps that"
+                    yield f"{describe_edit(edit, settings, service)} meanwhile, and release {self.release.number} keeps that"
         if names := [spec.name for _, spec in self._replaced_files()]:
             yield f"release {self.release.number} keeps the newer content of {some_of(names, MAX_NAMED)}"
 
@@ -82,23 +82,23 @@ class LaterEdits:
         `before` is the stack before the release."""
         for service in self._services:
             name = service.spec.name
-            wanted, running = _unbound(self._wanted[name]), _unbound(self._specs[name])
-            earlier = _unbound(by_name(before, "service").get(name, wanted))
+            wanted, running = _without_stored_ids(self._wanted[name]), _without_stored_ids(self._specs[name])
+            earlier = _without_stored_ids(by_name(before, "service").get(name, wanted))
             own = (changed_settings(earlier, wanted) & changed_settings(wanted, running)) - {RESTART}
             for edit in commands_since(service, self._since):
                 if settings := own.intersection(edit.settings):
-                    return described(edit, settings, service)
+                    return describe_edit(edit, settings, service)
         for kind, spec in self._replaced_files():
             if by_name(before, kind).get(spec.name, spec).data != spec.data:
                 return f"another command changed {kind} {spec.name}"
         return ""
 
-    def _settings(self, service: Service) -> set[str]:
+    def _edited_settings(self, service: Service) -> set[str]:
         return settings_of(commands_since(service, self._since))
 
     def _replaced_files(self) -> Iterator[tuple[Kind, FileSpec]]:
         """Yields the release's secrets and configs for which a later command has given a service newer content."""
-        edited = [with_settings(ServiceSpec(), each.spec, self._settings(each)) for each in self._services]
+        edited = [with_settings(ServiceSpec(), each.spec, self._edited_settings(each)) for each in self._services]
         used = {(kind.name, each.name) for spec in edited for kind, each in kinds.references(spec.task)}
         used |= {("secret", each.name) for spec in edited for each in route_secrets(spec.routes)}
         for kind in _FILES:
@@ -113,14 +113,14 @@ class LaterEdits:
         specs, sources = by_name(made, "service"), by_name(source, "service")
         for service in self._services:
             name = service.spec.name
-            specs[name].CopyFrom(with_settings(specs[name], sources[name], self._settings(service)))
+            specs[name].CopyFrom(with_settings(specs[name], sources[name], self._edited_settings(service)))
         for kind, spec in self._replaced_files():
             if spec.name in by_name(made, kind) and spec.name in by_name(source, kind):
                 by_name(made, kind)[spec.name].CopyFrom(by_name(source, kind)[spec.name])
         return made
 
 
-def _unbound(spec: ServiceSpec) -> ServiceSpec:
+def _without_stored_ids(spec: ServiceSpec) -> ServiceSpec:
     """Returns a copy of `spec` without the ids that a spec gets when it is stored."""
     made = deepcopy(spec)
     for mount in made.task.container.mounts:

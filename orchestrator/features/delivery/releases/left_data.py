@@ -15,27 +15,29 @@ from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.emptying import (
     Replacement,
-    emptied,
     had_files,
-    left_between,
-    left_in_stack,
+    mounts_left_by_change,
+    mounts_left_by_deployment,
     replacements,
+    replacements_losing_files,
 )
 from orchestrator.stacks.model import Stack
 
 
-def left_data(snapshot: Snapshot, stack: Stack, *, prune: bool, empty: Collection[str] = ()) -> list[str]:
+def describe_data_left_behind(
+    snapshot: Snapshot, stack: Stack, *, prune: bool, empty: Collection[str] = ()
+) -> list[str]:
     """Returns a sentence for each volume that no service would mount any more, and for each path that would get an
     empty volume.
 
     A service that may be a database also gets a sentence for any other mount or data path that it loses. `empty` names
     the volumes that are known to have no files."""
     current = [service.spec for service in services_of(snapshot, stack.name)]
-    found, said = left_between(snapshot, current, stack.services, prune=prune), dict[str, None]()
+    found, said = mounts_left_by_change(snapshot, current, stack.services, prune=prune), dict[str, None]()
     sources, named = set(empty), {spec.name for spec in stack.services}
     for each in found:
         name, source = each.before.name, source_of(each.before, each.old)
-        if not _is_risk(snapshot, each) or (source in empty and not each.changed_path):
+        if not _may_lose_data(snapshot, each) or (source in empty and not each.changed_path):
             continue
         if each.changed_path:
             said[f"{name} may look for its data elsewhere, because its setting for {each.changed_path} changes"] = None
@@ -43,11 +45,11 @@ def left_data(snapshot: Snapshot, stack: Stack, *, prune: bool, empty: Collectio
             sources.add(source)
             change = f"start without that data at {each.old.target}" if name in named else "be removed"
             said[f"{name} has data in {source}, and would {change}"] = None
-    others = emptied(snapshot, replacements(snapshot, found), empty)
+    others = replacements_losing_files(snapshot, replacements(snapshot, found), empty)
     return [*said, *(str(each) for each in others if source_of(each.mounts.before, each.mounts.old) not in sources)]
 
 
-def _is_risk(snapshot: Snapshot, left: LeftMount) -> bool:
+def _may_lose_data(snapshot: Snapshot, left: LeftMount) -> bool:
     """Whether the service has written through the mount, and may be a database or was the last user of that volume."""
     service, source = snapshot.services.by_name(left.before.name), source_of(left.before, left.old)
     if service is None or left.old.read_only or left.is_passed_on or is_cache_mount(snapshot, left.old):
@@ -62,16 +64,18 @@ def _is_risk(snapshot: Snapshot, left: LeftMount) -> bool:
     return may_be_database or (left.is_last and source in written_volumes(left.before))
 
 
-def replaced_by_rollbacks(snapshot: Snapshot, name: str) -> list[Replacement]:
+def volumes_replaced_by_rollbacks(snapshot: Snapshot, name: str) -> list[Replacement]:
     """Returns the mount paths at which a rollback to an earlier release of the stack would mount another volume."""
     earlier = (old.contents.services for old in snapshot.releases.of_stack(name))
-    return replacements(snapshot, (each for specs in earlier for each in left_in_stack(snapshot, specs, prune=True)))
+    return replacements(
+        snapshot, (each for specs in earlier for each in mounts_left_by_deployment(snapshot, specs, prune=True))
+    )
 
 
 def unwritten_volumes(snapshot: Snapshot, stack: Stack, empty: Collection[str]) -> set[str]:
     """Returns the volumes that `stack` would replace with other ones, and that have no files.
 
     They are named as in the specs."""
-    found = replacements(snapshot, left_in_stack(snapshot, stack.services, prune=True))
+    found = replacements(snapshot, mounts_left_by_deployment(snapshot, stack.services, prune=True))
     written = {each.mounts.old.source for each in found if had_files(snapshot, each, empty)}
     return {each.mounts.old.source for each in found if volume_of(each.new) not in ("", volume_of(each.old))} - written

@@ -15,17 +15,17 @@ from swarm.v1.control_pb2 import (
     OUTCOME_UNSPECIFIED,
 )
 
-from orchestrator.core.controllers.own_progress import measure_own
-from orchestrator.core.controllers.progress import RolloutProgress, closed_port, measure, vacancy
+from orchestrator.core.controllers.own_progress import measure_own_change
+from orchestrator.core.controllers.progress import RolloutProgress, describe_closed_port, describe_vacant_slot, measure
 from orchestrator.core.queries.update_status import is_automatic_rollback, is_paused
 from orchestrator.core.services.crashes import last_crash
-from orchestrator.core.services.edits import change_by
+from orchestrator.core.services.edits import change_of_release
 from orchestrator.core.services.update_defaults import failure_action
-from orchestrator.core.services.verdicts import crash_after_update, is_held_back
+from orchestrator.core.services.verdicts import crash_after_update, is_stuck_in_paused_update
 from orchestrator.core.store import Snapshot, earliest
 from orchestrator.core.store.states import is_unplaceable
-from orchestrator.features.delivery.releases.data import fallback_of
-from orchestrator.features.delivery.releases.scope import taken_from, with_user
+from orchestrator.features.delivery.releases.data import fallback_spec
+from orchestrator.features.delivery.releases.scope import describe_release, services_taken_over
 
 
 class ReleaseOutcome(NamedTuple):
@@ -47,7 +47,7 @@ class _Measured(NamedTuple):
 
 
 def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> ReleaseOutcome:
-    taken = taken_from(release, snapshot.releases.named(release.stack))
+    taken = services_taken_over(release, snapshot.releases.named(release.stack))
     deciding = [entry for entry in release.services if entry.decides]
     try:
         measured = [_measure(snapshot, release, entry, now) for entry in deciding if entry.name not in taken]
@@ -59,14 +59,16 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Relea
         return ReleaseOutcome(stable_in=earliest(each.progress.stable_in or None for each in measured))
     if name := next((entry.name for entry in deciding if entry.name in taken), ""):
         later = snapshot.releases.numbered(release.stack, taken[name]) or stacks.Release(number=taken[name])
-        return ReleaseOutcome(stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"{with_user(later)} replaced service {name}"))
-    is_partial = any(is_held_back(snapshot, each.service) for each in measured)
+        return ReleaseOutcome(
+            stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"{describe_release(later)} replaced service {name}")
+        )
+    is_partial = any(is_stuck_in_paused_update(snapshot, each.service) for each in measured)
     notes = (
         note
         for each in measured
         for note in (
-            closed_port(each.service, each.progress.arrived),
-            vacancy(each.progress.vacant),
+            describe_closed_port(each.service, each.progress.arrived),
+            describe_vacant_slot(each.progress.vacant),
             each.progress.unjudged,
         )
     )
@@ -81,7 +83,7 @@ def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.Released
     service = snapshot.services.get(entry.id)
     if service is None or service.removing:
         raise Conflict(f"another command removed service {entry.name}")
-    own = change_by(snapshot, release, service)
+    own = change_of_release(snapshot, release, service)
     # Without own settings, nothing says what is beside the change: the service is new, or the release an automatic one.
     is_replaced = own.is_undone(snapshot) if own.settings else service.revision_id != entry.revision_id
     if is_replaced and is_automatic_rollback(service) and not own.overtaken():
@@ -90,7 +92,7 @@ def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.Released
     if is_replaced and not own.settings:
         who = own.later[0].user if own.later else ""
         raise Conflict(f"{who or 'another command'} changed service {entry.name}")
-    progress = measure_own(snapshot, own, entry.before, now)
+    progress = measure_own_change(snapshot, own, entry.before, now)
     if progress.outcome == OUTCOME_OVERTAKEN:
         raise Conflict(progress.message)
     if service.revision_id == entry.revision_id and (crash := crash_after_update(snapshot, service, entry.before)):
@@ -107,7 +109,7 @@ def _failure(snapshot: Snapshot, release: stacks.Release, measured: Sequence[_Me
         return None
     awaited = [each for each in measured if not each.progress.outcome]
     if release.restores:  # it has to learn of all services that it breaks
-        rolls_back = any(fallback_of(snapshot, release, each.entry) for each in failed)
+        rolls_back = any(fallback_spec(snapshot, release, each.entry) for each in failed)
         awaited = [each for each in awaited if not any(map(is_unplaceable, each.progress.pending))]
     elif rolls_back := any(_rolls_back(snapshot, release, each.service.spec) for each in failed):
         awaited = []
@@ -120,7 +122,7 @@ def _has_failed(progress: RolloutProgress) -> bool:
     return progress.outcome not in (OUTCOME_UNSPECIFIED, OUTCOME_CONVERGED)
 
 
-def serves(snapshot: Snapshot, service: types.Service, now: float) -> bool:
+def is_converged_and_stable(snapshot: Snapshot, service: types.Service, now: float) -> bool:
     """Whether a service has converged and stays up."""
     progress = measure(snapshot, service, service.update_status, now)
     return progress.outcome == OUTCOME_CONVERGED and not is_paused(service) and not last_crash(snapshot, service, now)
@@ -129,7 +131,11 @@ def serves(snapshot: Snapshot, service: types.Service, now: float) -> bool:
 def is_broken(snapshot: Snapshot, service: types.Service, now: float) -> bool:
     """Whether the service's current spec is known to fail. A service that is still starting is not broken."""
     progress = measure(snapshot, service, service.update_status, now)
-    return _has_failed(progress) or is_held_back(snapshot, service) or last_crash(snapshot, service, now) is not None
+    return (
+        _has_failed(progress)
+        or is_stuck_in_paused_update(snapshot, service)
+        or last_crash(snapshot, service, now) is not None
+    )
 
 
 def any_rolls_back(snapshot: Snapshot, specs: Iterable[types.ServiceSpec]) -> bool:

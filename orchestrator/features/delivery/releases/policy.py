@@ -13,7 +13,7 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.features.delivery.releases import beginning
 from orchestrator.features.delivery.releases.beginning import Submitted
-from orchestrator.features.delivery.releases.history import preceded_by, stack_changes
+from orchestrator.features.delivery.releases.history import merge_into_commits, stack_changes
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.stacks.model import Stack
 
@@ -34,7 +34,7 @@ def deploy_with_policy(
     changes = stack_changes(snapshot, stack.name, new, ids)
     options = replace(options, policy=None, steps=steps)
     made = beginning.deploy(snapshot.with_changes(changes), stack, options, now, ids=ids)
-    return made._replace(commits=preceded_by(changes, made.commits))
+    return made._replace(commits=merge_into_commits(changes, made.commits))
 
 
 def rehearsal_spec(policy: stacks.ReleasePolicy, flags: stacks.RehearsalSpec | None = None) -> stacks.RehearsalSpec:

@@ -17,15 +17,15 @@ from orchestrator.core.queries.clones import is_filled, stack_named
 from orchestrator.core.queries.isolated_nodes import is_from_original
 from orchestrator.core.queries.roles import role_of
 from orchestrator.core.store import Change, Snapshot, copy_of
-from orchestrator.features.delivery.releases.contents import by_name, captured, current_objects
-from orchestrator.features.delivery.releases.crashes import is_watched, reassess
-from orchestrator.features.delivery.releases.data import interrupted_jobs, is_opening_data, keep_databases
+from orchestrator.features.delivery.releases.contents import by_name, capture_stack, current_objects
+from orchestrator.features.delivery.releases.crashes import is_watched_for_crashes, reassess
+from orchestrator.features.delivery.releases.data import interrupted_jobs, is_opening_data, keep_database_versions
 from orchestrator.features.delivery.releases.draft import Draft, StillHeld, TransactionFull
 from orchestrator.features.delivery.releases.history import Commits, ReleaseHistory, end
 from orchestrator.features.delivery.releases.later_edits import LaterEdits
 from orchestrator.features.delivery.releases.outcomes import ReleaseOutcome, any_rolls_back, outcome_of
 from orchestrator.features.delivery.releases.rollbacks import recover, undo
-from orchestrator.features.delivery.releases.scope import named_by, wanted_by
+from orchestrator.features.delivery.releases.scope import desired_stack, services_named_by
 from orchestrator.stacks.checks import second_writers
 from orchestrator.stacks.execution import leave_timeout, refuse
 from orchestrator.stacks.model import Stack
@@ -45,7 +45,7 @@ def needs_leader(snapshot: Snapshot, release: Release, now: float) -> bool:
     """Whether the leader must still call `advance` for the release: it is unfinished, or is watched for crashes."""
     if release.HasField("rehearsal"):
         return False
-    return not is_finished(release) or is_watched(snapshot, release, now)
+    return not is_finished(release) or is_watched_for_crashes(snapshot, release, now)
 
 
 def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) -> Advance:
@@ -54,7 +54,7 @@ def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) 
     Call it again after committing the result. `now` is the wall-clock time."""
     history = ReleaseHistory(snapshot, release.stack, ids)
     if is_finished(release):
-        if is_watched(snapshot, release, now):
+        if is_watched_for_crashes(snapshot, release, now):
             reassess(history, release, now)
         return Advance(history.commits(), CRASH_CHECK)
     if not has_outcome(release) and is_from_original(snapshot, release.meta):
@@ -104,10 +104,10 @@ def _write(history: ReleaseHistory, release: Release, now: float) -> list[Change
     snapshot = history.snapshot
     if not is_filled(stack_named(snapshot, release.stack).copy):
         return []
-    stack, current = wanted_by(snapshot, release), current_objects(snapshot)
+    stack, current = desired_stack(snapshot, release), current_objects(snapshot)
     is_late = now >= seconds_of(release.meta.updated_at) + leave_timeout(stack, current)
-    is_held = _is_overtaken(history, release, stack) or _is_queued(history, release)
-    if is_held or not _has_settled_databases(history, release, stack, is_late=is_late):
+    is_held = _end_if_overridden(history, release, stack) or _is_queued(history, release)
+    if is_held or not _settle_database_versions(history, release, stack, is_late=is_late):
         return []
     later = LaterEdits(snapshot, release, stack)
     stack = later.kept()
@@ -116,7 +116,7 @@ def _write(history: ReleaseHistory, release: Release, now: float) -> list[Change
     is_whole = False
     try:
         refuse(second_writers(stack, current, prune=bool(release.pruning)))  # another release may have added one
-        draft.run(_jobs_last(planned.steps) if release.restores else planned.steps)
+        draft.run(_order_jobs_last(planned.steps) if release.restores else planned.steps)
         is_whole = True
     except TransactionFull:
         pass
@@ -134,12 +134,14 @@ def _write(history: ReleaseHistory, release: Release, now: float) -> list[Change
     if is_whole:
         pruned = [step.stored.id for step in planned.pruned]
         release.warnings.extend(later.warnings())
-        _mark_written(history, release, later.left_out(captured(draft.snapshot, release.stack, without=pruned)), pruned)
-        _note_roles(release, draft.snapshot)
+        _mark_written(
+            history, release, later.left_out(capture_stack(draft.snapshot, release.stack, without=pruned)), pruned
+        )
+        _record_roles(release, draft.snapshot)
     return draft.changes
 
 
-def _is_overtaken(history: ReleaseHistory, release: Release, stack: Stack) -> bool:
+def _end_if_overridden(history: ReleaseHistory, release: Release, stack: Stack) -> bool:
     """Ends a waiting deployment as superseded if a later command gave one of its settings another value.
 
     Returns whether it did."""
@@ -150,7 +152,7 @@ def _is_overtaken(history: ReleaseHistory, release: Release, stack: Stack) -> bo
     return bool(sentence)
 
 
-def _note_roles(release: Release, after: Snapshot) -> None:
+def _record_roles(release: Release, after: Snapshot) -> None:
     """Records the roles of the services with writable mounts, for the command to show."""
     for service in release.services:
         if (
@@ -178,13 +180,13 @@ def _is_queued(history: ReleaseHistory, release: Release) -> bool:
     If so, this also records in `release` the jobs that the earlier release waits for."""
     for other in history.releases:
         is_ahead = other.number < release.number and other.state == stacks.RELEASE_STATE_PENDING
-        if is_ahead and named_by(other) & named_by(release):
-            _note_jobs(release, other.awaited)
+        if is_ahead and services_named_by(other) & services_named_by(release):
+            _record_awaited_jobs(release, other.awaited)
             return True
     return False
 
 
-def _jobs_last(steps: Sequence[Step]) -> list[Step]:
+def _order_jobs_last(steps: Sequence[Step]) -> list[Step]:
     """Orders the steps of a rollback so that the updates of jobs come last.
 
     A rollback marks a job as completed without running it. If the job came first, a service that waits for it would
@@ -192,7 +194,7 @@ def _jobs_last(steps: Sequence[Step]) -> list[Step]:
     return sorted(steps, key=lambda step: isinstance(step, Update) and step.kind == "service" and is_job(step.spec))
 
 
-def _has_settled_databases(history: ReleaseHistory, release: Release, stack: Stack, *, is_late: bool) -> bool:
+def _settle_database_versions(history: ReleaseHistory, release: Release, stack: Stack, *, is_late: bool) -> bool:
     """Makes the rollback of a deployment keep the database versions that have opened their data.
 
     Returns False while those versions are not known."""
@@ -201,7 +203,7 @@ def _has_settled_databases(history: ReleaseHistory, release: Release, stack: Sta
         return True
     if is_opening_data(history.snapshot, stack, is_late=is_late):
         return False
-    if warnings := keep_databases(history.snapshot, stack):
+    if warnings := keep_database_versions(history.snapshot, stack):
         release.kept[:] = sorted({*release.kept, *warnings})
         release.warnings.extend(warnings.values())
         history.set_contents(release, stack)
@@ -211,11 +213,11 @@ def _has_settled_databases(history: ReleaseHistory, release: Release, stack: Sta
 def _waits_for_jobs(release: Release, draft: Draft, pruned: Collection[str] = ()) -> bool:
     """Whether the draft would interrupt a running job."""
     jobs = interrupted_jobs(draft.base, draft.snapshot, release.stack, pruned)
-    _note_jobs(release, jobs)
+    _record_awaited_jobs(release, jobs)
     return bool(jobs)
 
 
-def _note_jobs(release: Release, jobs: Iterable[str]) -> None:
+def _record_awaited_jobs(release: Release, jobs: Iterable[str]) -> None:
     """Tells the user what the release waits for, once for each job."""
     for name in jobs:
         if name in release.awaited:
@@ -230,7 +232,7 @@ def _note_jobs(release: Release, jobs: Iterable[str]) -> None:
 def _prune(history: ReleaseHistory, release: Release, now: float) -> list[Change]:
     draft = Draft(history.snapshot, copy_of(release), now, history.ids)
     try:
-        draft.prune(LaterEdits(history.snapshot, release, wanted_by(history.snapshot, release)).kept())
+        draft.prune(LaterEdits(history.snapshot, release, desired_stack(history.snapshot, release)).kept())
     except SwarmError as error:
         end(draft.release, release.state, error)
     if _waits_for_jobs(release, draft):

@@ -21,7 +21,7 @@ _LENGTH = 64  # characters
 _KEPT_BUILT = 500  # repositories of each stack
 
 
-def remember(snapshot: Snapshot, stack: Stack, built: Mapping[str, str], specs: Sequence[ServiceSpec]) -> None:
+def record_recipes(snapshot: Snapshot, stack: Stack, built: Mapping[str, str], specs: Sequence[ServiceSpec]) -> None:
     """Records in `stack` the recipe (the build inputs) of each database image, and drops those that no service or
     release needs.
 

@@ -10,11 +10,11 @@ from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, Release
 from orchestrator.core.controllers.runs import skip_run
 from orchestrator.core.queries.update_status import is_paused, set_status, was_rolled_back
 from orchestrator.core.services.edits import commands_since, settings_of
-from orchestrator.core.services.undoing import Why, undo
+from orchestrator.core.services.undoing import UndoReason, undo
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, merge_changes
 from orchestrator.core.volumes.setting_aside import predecessor_of
 from orchestrator.features.delivery.releases.contents import service_named
-from orchestrator.features.delivery.releases.later_edits import kept_since
+from orchestrator.features.delivery.releases.later_edits import keep_edits_index
 
 
 def as_rollback(
@@ -27,7 +27,7 @@ def as_rollback(
     old = service_named(snapshot, name)
     (new,) = map(copy_of, snapshot.with_changes(changes).services.named(name))
     if old is not None:
-        why, commands = _why(snapshot, name, release), commands_since(old, kept_since(release))
+        why, commands = _rollback_reason(snapshot, name, release), commands_since(old, keep_edits_index(release))
         if new.revision_id != old.revision_id:
             kept = settings_of(commands) - changed_settings(old.spec, new.spec)
             new, revisions = undo(snapshot, old, new.spec, why, now, ids=ids, kept=kept)
@@ -57,18 +57,20 @@ def _has_replaced_tasks(edit: types.Edit) -> bool:
     return edit.served_revision_id != edit.revision_id
 
 
-def _why(snapshot: Snapshot, name: str, rollback: Release) -> Why:
+def _rollback_reason(snapshot: Snapshot, name: str, rollback: Release) -> UndoReason:
     """Returns the cause and reason to record for the rollback of a service.
 
     If the service that failed is rolled back too, the reasons of the others only refer to it. So `status` shows one
     problem."""
     failed = snapshot.releases.undone_by(rollback)
     if failed is None:
-        return Why()
+        return UndoReason()
     bad, good = (
         [spec.task for spec in each.contents.services if spec.name == failed.failed_service]
         for each in (failed, rollback)
     )
     if name != failed.failed_service and good and good != bad:
-        return Why(types.UPDATE_CAUSE_STACK, f"{failed.failed_service} failed in release {failed.number} of its stack")
-    return Why(types.UPDATE_CAUSE_FAILURE, failed.error)
+        return UndoReason(
+            types.UPDATE_CAUSE_STACK, f"{failed.failed_service} failed in release {failed.number} of its stack"
+        )
+    return UndoReason(types.UPDATE_CAUSE_FAILURE, failed.error)

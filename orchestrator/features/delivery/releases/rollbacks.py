@@ -15,15 +15,26 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.services.verdicts import last_served
+from orchestrator.core.services.verdicts import last_served_revision_id
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.features.delivery.releases.contents import by_name, captured, current_objects, differences, stack_of
-from orchestrator.features.delivery.releases.data import downgrade_warnings, fallback_of, with_version
+from orchestrator.features.delivery.releases.contents import (
+    by_name,
+    capture_stack,
+    current_objects,
+    differences,
+    stack_of,
+)
+from orchestrator.features.delivery.releases.data import downgrade_warnings, fallback_spec, with_version
 from orchestrator.features.delivery.releases.history import ReleaseHistory, end
-from orchestrator.features.delivery.releases.later_edits import LaterEdits, kept_since
-from orchestrator.features.delivery.releases.left_data import left_data, unwritten_volumes
+from orchestrator.features.delivery.releases.later_edits import LaterEdits, keep_edits_index
+from orchestrator.features.delivery.releases.left_data import describe_data_left_behind, unwritten_volumes
 from orchestrator.features.delivery.releases.options import ReleaseOptions
-from orchestrator.features.delivery.releases.scope import keep_objects, named_by, spare, taken_from
+from orchestrator.features.delivery.releases.scope import (
+    keep_objects,
+    leave_services_unchanged,
+    services_named_by,
+    services_taken_over,
+)
 from orchestrator.stacks import checks
 from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.model import Stack
@@ -47,9 +58,9 @@ def return_to(
         for kind, reference in kinds.references(spec.task):
             if reference.name not in own or (kind, reference.id) not in kept:
                 reference.id = ""  # the newest version: external secrets may have been rotated since
-    release = _going_back(target, options, stacks.RELEASE_SOURCE_ROLLBACK)
+    release = _new_rollback_release(target, options, stacks.RELEASE_SOURCE_ROLLBACK)
     release.warnings.extend(downgrade_warnings(history.snapshot, stack))
-    return _add(history, release, stack, spared=(), empty=empty)
+    return _add_rollback(history, release, stack, spared=(), empty=empty)
 
 
 def undo(history: ReleaseHistory, failed: Release, error: SwarmError) -> None:
@@ -66,14 +77,18 @@ def undo(history: ReleaseHistory, failed: Release, error: SwarmError) -> None:
     if one_way or not (stack.services and _has_written(history.snapshot, failed, before, since)):
         end(failed, stacks.RELEASE_STATE_FAILED, error)
         return
-    release = _going_back(history.ran[-1], undoing(failed, _asked_by(failed)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
-    spared = _untouched(history, failed, named_by(failed))
+    release = _new_rollback_release(
+        history.ran[-1],
+        options_for_undoing(failed, _requester_options(failed)),
+        stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK,
+    )
+    spared = _untouched_services(history, failed, services_named_by(failed))
     current = {service.spec.name for service in services_of(history.snapshot, history.name)}
     stack.services = [spec for spec in stack.services if spec.name in current or _has_removed(failed, spec.name)]
     release.kept.extend(_keep_later_versions(history, stack, spared, since))
     _keep_objects_of_others(history, failed, stack)
     end(failed, stacks.RELEASE_STATE_ROLLED_BACK, error)
-    failed.undone_by = _add(history, release, stack, spared).number
+    failed.undone_by = _add_rollback(history, release, stack, spared).number
 
 
 def _has_written(snapshot: Snapshot, failed: Release, before: Release, since: int) -> bool:
@@ -91,10 +106,10 @@ def _keep_later_versions(history: ReleaseHistory, stack: Stack, spared: Collecti
 
     These versions are manual repairs, or the working parts of a failed release that was not rolled back. No successful
     release contains them."""
-    snapshot, running = history.snapshot, by_name(captured(history.snapshot, history.name), "service")
+    snapshot, running = history.snapshot, by_name(capture_stack(history.snapshot, history.name), "service")
     specs, gone = by_name(stack, "service"), [spec for spec in stack.services if spec.name not in running]
     for service in services_of(snapshot, history.name):
-        name, ids = service.spec.name, (last_served(snapshot, service), service.previous_revision_id)
+        name, ids = service.spec.name, (last_served_revision_id(snapshot, service), service.previous_revision_id)
         revisions = (each for each in map(snapshot.revisions.get, ids) if each and not snapshot.missing(each.spec.task))
         ran = next((each for each in revisions if each.meta.created_index < since), None)
         if ran is None or ran.meta.created_index <= history.ran[-1].meta.created_index:
@@ -113,26 +128,28 @@ def recover(history: ReleaseHistory, rollback: Release, error: SwarmError, broke
 
     For example, a database may accept only the new password."""
     snapshot, stack = history.snapshot, stack_of(history.snapshot, rollback)
-    release = _going_back(rollback, undoing(rollback, _asked_by(rollback)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK)
+    release = _new_rollback_release(
+        rollback, options_for_undoing(rollback, _requester_options(rollback)), stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
+    )
     specs, recovered = {spec.name: spec for spec in stack.services}, list[str]()
     for entry in rollback.services:
-        if entry.name in broken and (worked := fallback_of(snapshot, rollback, entry)):
+        if entry.name in broken and (worked := fallback_spec(snapshot, rollback, entry)):
             specs[entry.name].CopyFrom(worked)
             keep_objects(snapshot, stack, worked)
             recovered.append(entry.name)
             release.warnings.append(f"the rollback broke {entry.name}, so that returns to the version that worked")
     release.kept.extend([*rollback.kept, *recovered])
-    spared = _untouched(history, rollback, recovered)
+    spared = _untouched_services(history, rollback, recovered)
     end(rollback, stacks.RELEASE_STATE_ROLLED_BACK, error)
-    rollback.undone_by = _add(history, release, stack, spared).number
+    rollback.undone_by = _add_rollback(history, release, stack, spared).number
 
 
-def _untouched(history: ReleaseHistory, release: Release, named: Collection[str]) -> set[str]:
+def _untouched_services(history: ReleaseHistory, release: Release, named: Collection[str]) -> set[str]:
     """Returns the names of the services that undoing `release` must leave alone.
 
     These are the services that are not in `named` and that the release does not prune, and those that a later release
     has taken over."""
-    taken, untouched = taken_from(release, history.releases), set()
+    taken, untouched = services_taken_over(release, history.releases), set()
     for service in services_of(history.snapshot, history.name):
         name, is_older = service.spec.name, service.meta.created_index < release.meta.created_index
         is_touched = name in named or (is_older and _has_removed(release, name))
@@ -161,28 +178,28 @@ def _keep_objects_of_others(history: ReleaseHistory, failed: Release, stack: Sta
             stack.external += [(kind, obj.spec.name) for obj in older]
 
 
-def undoing(failed: Release, options: ReleaseOptions) -> ReleaseOptions:
+def options_for_undoing(failed: Release, options: ReleaseOptions) -> ReleaseOptions:
     """Returns the options for a rollback that undoes only the release `failed`, and keeps what other commands have
     changed since it began."""
-    return replace(options, keeps_edits_since=kept_since(failed))
+    return replace(options, keeps_edits_since=keep_edits_index(failed))
 
 
-def _asked_by(release: Release) -> ReleaseOptions:
+def _requester_options(release: Release) -> ReleaseOptions:
     return ReleaseOptions(team=release.team, actor=release.actor)
 
 
-def _going_back(target: Release, options: ReleaseOptions, source: stacks.ReleaseSource.ValueType) -> Release:
+def _new_rollback_release(target: Release, options: ReleaseOptions, source: stacks.ReleaseSource.ValueType) -> Release:
     restores = target.number if target.kept and has_served(target) else target.restores or target.number
     release = Release(source=source, restores=restores, commit=target.commit, pruning=stacks.PRUNING_WHEN_SERVED)
     release.MergeFrom(options.new_release())
     return release
 
 
-def _add(
+def _add_rollback(
     history: ReleaseHistory, release: Release, stack: Stack, spared: Collection[str], empty: Collection[str] = ()
 ) -> Release:
     snapshot, current = history.snapshot, current_objects(history.snapshot)
-    running = captured(snapshot, history.name)
+    running = capture_stack(snapshot, history.name)
     kept = {spec.name: spec for spec in running.services if spec.name in spared}
     differing = [name for name, spec in kept.items() if spec not in stack.services]
     restored = {key for spec in stack.services if spec.name not in kept for key in data_keys(spec)}
@@ -203,7 +220,7 @@ def _add(
         release.warnings.append(f"the rollback keeps the guards of {some_of(list(map(str, guarded)), MAX_NAMED)}")
     # A spared service stays in the stack if it shares data with a restored one, or holds the guarded route of another.
     routes = {spec.name: len(spec.routes) for spec in stack.services}
-    spare(
+    leave_services_unchanged(
         snapshot,
         stack,
         [name for name, spec in kept.items() if name not in sharing and len(spec.routes) == routes[name]],
@@ -213,7 +230,7 @@ def _add(
             f"the rollback leaves {some_of(differing)} alone, because the failed release did not touch that"
         )
     if release.source == stacks.RELEASE_SOURCE_ROLLBACK:
-        for each in left_data(snapshot, stack, prune=True, empty=empty):
+        for each in describe_data_left_behind(snapshot, stack, prune=True, empty=empty):
             release.warnings.append(f"the rollback changes which data is live: {each}")
     release.warnings.extend(_password_warnings(LaterEdits(snapshot, release, stack).kept(), running))
     return history.add(release, stack)

@@ -15,7 +15,7 @@ from orchestrator.features.delivery.releases.contents import current_objects, se
 from orchestrator.stacks.model import KINDS, Kind, Stack
 
 
-def named_by(release: Release) -> set[str]:
+def services_named_by(release: Release) -> set[str]:
     """Returns the names of the services that the release has written, or will write.
 
     Once the release is written, its `contents` cannot tell: they then list the stack's other services too."""
@@ -24,21 +24,23 @@ def named_by(release: Release) -> set[str]:
     return {entry.name for entry in release.services}
 
 
-def changed_by(release: Release) -> set[str]:
+def services_changed_by(release: Release) -> set[str]:
     """Returns the names of the services that the release changes, and whose updates therefore decide its outcome.
 
     For a pending release that is not known yet, so all its services are returned."""
     if release.state == stacks.RELEASE_STATE_PENDING:
-        return named_by(release)
+        return services_named_by(release)
     return {entry.name for entry in release.services if entry.decides}
 
 
-def taken_from(release: Release, releases: Iterable[Release]) -> dict[str, int]:
+def services_taken_over(release: Release, releases: Iterable[Release]) -> dict[str, int]:
     """Maps each service that a later release deploys to the number of that release."""
-    return {name: later.number for later in releases if later.number > release.number for name in named_by(later)}
+    return {
+        name: later.number for later in releases if later.number > release.number for name in services_named_by(later)
+    }
 
 
-def wanted_by(snapshot: Snapshot, release: Release) -> Stack:
+def desired_stack(snapshot: Snapshot, release: Release) -> Stack:
     """Returns the stack that a stored release should produce.
 
     Objects that were created after the release began are marked as external, so that the release does not prune
@@ -47,7 +49,7 @@ def wanted_by(snapshot: Snapshot, release: Release) -> Stack:
     if not release.pruning:
         return stack
     is_written = release.state != stacks.RELEASE_STATE_PENDING  # until then it must be able to hand volumes over
-    taken = taken_from(release, snapshot.releases.named(release.stack) if is_written else ())
+    taken = services_taken_over(release, snapshot.releases.named(release.stack) if is_written else ())
     current = current_objects(snapshot)
     for kind in KINDS:
         for obj in current.unused(stack, kind):
@@ -58,12 +60,12 @@ def wanted_by(snapshot: Snapshot, release: Release) -> Stack:
     return stack
 
 
-def spare(snapshot: Snapshot, stack: Stack, names: Collection[str]) -> None:
+def leave_services_unchanged(snapshot: Snapshot, stack: Stack, names: Collection[str]) -> None:
     """Changes `stack` so that it leaves these services as they are, with the secrets and configs that they use."""
     stack.services = [spec for spec in stack.services if spec.name not in names]
     for service in filter(None, (service_named(snapshot, name) for name in sorted(names))):
         stack.external.append(("service", service.spec.name))
-        used = set(kinds.used_by(service.spec))
+        used = set(kinds.keys_used_by(service.spec))
         for kind, specs in ((kinds.KINDS["secret"], stack.secrets), (kinds.KINDS["config"], stack.configs)):
             newest = filter(None, (snapshot.table(kind).by_name(spec.name) for spec in specs))
             current = {obj.spec.name for obj in newest if (kind, obj.id) in used}
@@ -75,20 +77,20 @@ def keep_objects(snapshot: Snapshot, stack: Stack, spec: ServiceSpec) -> None:
     """Marks the networks, secrets and configs that `spec` uses as external in `stack`, if `stack` lacks them.
 
     So they are not pruned."""
-    for kind, name in _used_by(snapshot, spec):
+    for kind, name in _objects_used_by(snapshot, spec):
         if all(each.name != name for each in stack.specs(kind)) and (kind, name) not in stack.external:
             stack.external.append((kind, name))
 
 
-def _used_by(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[tuple[Kind, str]]:
+def _objects_used_by(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[tuple[Kind, str]]:
     for attachment in spec.task.networks:
         if network := snapshot.networks.get(attachment.network) or snapshot.networks.by_name(attachment.network):
             yield "network", network.spec.name
-    for kind, id_ in kinds.used_by(spec):
+    for kind, id_ in kinds.keys_used_by(spec):
         if kind in (kinds.SECRET, kinds.CONFIG) and (obj := snapshot.get(kind, id_)):
             yield "secret" if kind is kinds.SECRET else "config", obj.spec.name
 
 
-def with_user(release: Release) -> str:
+def describe_release(release: Release) -> str:
     """Names a release and its user, for example `release 7 by bob`."""
     return f"release {release.number}" + (f" by {release.actor.user}" if release.actor.user else "")

@@ -18,10 +18,10 @@ from orchestrator.features.delivery.clones import rehearsals
 from orchestrator.features.delivery.releases import candidates
 from orchestrator.features.delivery.releases.beginning import Submitted
 from orchestrator.features.delivery.releases.contents import stack_of
-from orchestrator.features.delivery.releases.history import MAX_ERROR, Commits, preceded_by
+from orchestrator.features.delivery.releases.history import MAX_ERROR, Commits, merge_into_commits
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.policy import deploy_with_policy
-from orchestrator.features.delivery.requests.bases import changed_since, rebase
+from orchestrator.features.delivery.requests.bases import record_base, services_changed_since
 from orchestrator.features.delivery.requests.ledger import Ledger
 from orchestrator.features.delivery.requests.states import UNATTENDED
 from orchestrator.stacks.model import KINDS, CurrentObjects, Stack
@@ -45,10 +45,10 @@ def conclude(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) 
     elif risk:
         rehearsal.warnings.append(risk)
         risk = ""
-    commits = _release(ledger, rehearsal, [risk] if risk else [], now, ids)
+    commits = _release_or_hold(ledger, rehearsal, [risk] if risk else [], now, ids)
     if has_served(rehearsal):
         rehearsal.steps.append("The rehearsal has passed")
-    return ledger.commits(ids, preceded_by([Update(rehearsal)], commits))
+    return ledger.commits(ids, merge_into_commits([Update(rehearsal)], commits))
 
 
 def approve(
@@ -70,7 +70,7 @@ def approve(
     commits: Commits = []
     try:
         is_to_rehearse = not (held.rehearsal.is_skipped or held.rehearsal.stage)
-        if is_to_rehearse and not unapproved_uses(snapshot, request, stack_of(snapshot, held)):
+        if is_to_rehearse and not unapproved_foreign_uses(snapshot, request, stack_of(snapshot, held)):
             rehearsal = Rehearsal(spec=held.rehearsal.spec)
             rehearsal.spec.leaves_data = True
             again = replace(candidates.options_of(held), rehearsal=rehearsal, steps=[line])
@@ -79,15 +79,15 @@ def approve(
             request.rehearsal_id = made.release.id
             return made._replace(commits=ledger.commits(ids, made.commits))
         held.steps.append(line)
-        commits = _release(ledger, held, [], now, ids)
+        commits = _release_or_hold(ledger, held, [], now, ids)
     except PermissionDenied:
         raise  # another user may have the rights
     except SwarmError as error:  # otherwise `status` would advise the same approval again
         candidates.fail(held, error)
-    return Submitted(ledger.commits(ids, preceded_by([Update(held)], commits)), held)
+    return Submitted(ledger.commits(ids, merge_into_commits([Update(held)], commits)), held)
 
 
-def newer_changes(request: StackRequest, changed: Sequence[str]) -> list[str]:
+def reasons_from_newer_changes(request: StackRequest, changed: Sequence[str]) -> list[str]:
     """Returns a reason to wait for approval if the request would overwrite services that users have `changed`.
     Otherwise returns none.
 
@@ -100,7 +100,7 @@ def newer_changes(request: StackRequest, changed: Sequence[str]) -> list[str]:
     return []
 
 
-def unapproved_uses(snapshot: Snapshot, request: StackRequest, stack: Stack) -> list[str]:
+def unapproved_foreign_uses(snapshot: Snapshot, request: StackRequest, stack: Stack) -> list[str]:
     """Lists what a Git push would newly use outside its own stack, and so needs an administrator's approval for.
 
     This applies only to stacks that no team owns. The list has only as many entries as fit into one error message."""
@@ -111,7 +111,9 @@ def unapproved_uses(snapshot: Snapshot, request: StackRequest, stack: Stack) -> 
     return [each for each, end in zip(found, accumulate(map(len, found)), strict=True) if end <= _MAX_USES] or found[:1]
 
 
-def hold(snapshot: Snapshot, request: StackRequest, record: Release, risks: list[str], uses: Sequence[str]) -> None:
+def hold_for_approval(
+    snapshot: Snapshot, request: StackRequest, record: Release, risks: list[str], uses: Sequence[str]
+) -> None:
     """Makes the request wait for approval, and records as the reason the `risks` and the `uses` of objects outside its
     stack.
 
@@ -121,10 +123,10 @@ def hold(snapshot: Snapshot, request: StackRequest, record: Release, risks: list
     record.state, record.error = stacks.RELEASE_STATE_WAITING, reason[:MAX_ERROR]
     record.error_kind = (FailedPrecondition if uses else DeadlineExceeded)(reason).kind
     request.shown_uses.extend(uses)
-    rebase(snapshot, record.stack, request)
+    record_base(snapshot, record.stack, request)
 
 
-def _release(ledger: Ledger, record: Release, risks: list[str], now: float, ids: IdSource) -> Commits:
+def _release_or_hold(ledger: Ledger, record: Release, risks: list[str], now: float, ids: IdSource) -> Commits:
     """Marks the rehearsal's record as passed, or makes it wait for approval.
 
     Returns the transactions that begin its release, if one follows."""
@@ -133,10 +135,13 @@ def _release(ledger: Ledger, record: Release, risks: list[str], now: float, ids:
     if not state.spec.only:
         request, stack = ledger.get(record.request), stack_of(snapshot, record)
         stack.uncounted = list(record.uncounted)
-        changed = changed_since(snapshot, request, stack, prune=bool(record.pruning))
-        risks, uses = [*risks, *newer_changes(request, changed)], unapproved_uses(snapshot, request, stack)
+        changed = services_changed_since(snapshot, request, stack, prune=bool(record.pruning))
+        risks, uses = (
+            [*risks, *reasons_from_newer_changes(request, changed)],
+            unapproved_foreign_uses(snapshot, request, stack),
+        )
         if risks or uses:  # a name that was free may have got an owner meanwhile
-            hold(snapshot, request, record, risks, uses)
+            hold_for_approval(snapshot, request, record, risks, uses)
             return []
         one_way = state.way_back == Rehearsal.WAY_BACK_FAILS
         options = replace(candidates.options_of(record), one_way=one_way, uncounted=())

@@ -13,31 +13,33 @@ from swarm.v1.stacks_pb2 import RELEASE_SOURCE_AUTOMATIC_ROLLBACK, StackRequest
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.core.store import Snapshot
-from orchestrator.features.delivery.releases.contents import by_name, captured
-from orchestrator.features.delivery.releases.scope import named_by
+from orchestrator.features.delivery.releases.contents import by_name, capture_stack
+from orchestrator.features.delivery.releases.scope import services_named_by
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_outcome
 
 
-def rebase(snapshot: Snapshot, name: str, request: StackRequest) -> None:
+def record_base(snapshot: Snapshot, name: str, request: StackRequest) -> None:
     request.ClearField("base")
-    request.base.update(_checksums(captured(snapshot, name).services))
+    request.base.update(_checksums(capture_stack(snapshot, name).services))
 
 
-def changed_since(snapshot: Snapshot, request: StackRequest, stack: Stack, *, prune: bool) -> list[str]:
+def services_changed_since(snapshot: Snapshot, request: StackRequest, stack: Stack, *, prune: bool) -> list[str]:
     """Returns the names of the services that users have changed since the request recorded their checksums in `base`.
 
     It checks the services of `stack`, or with `prune` all services. Changes by earlier requests and automatic rollbacks
     are ignored."""
     if not request.base:
         return []
-    running = captured(snapshot, stack.name).services
+    running = capture_stack(snapshot, stack.name).services
     current, released = _checksums(running), dict(request.base)
     for release in snapshot.releases.of_stack(stack.name):
         # What had ended before the request is in its base. If a service has that spec again, a user has returned to it.
         is_recent = not has_outcome(release) or seconds_of(release.meta.updated_at) >= seconds_of(request.created_at)
         if is_recent and (release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK or 0 < release.request < request.number):
-            released |= _checksums(spec for spec in release.contents.services if spec.name in named_by(release))
+            released |= _checksums(
+                spec for spec in release.contents.services if spec.name in services_named_by(release)
+            )
     wanted = by_name(stack, "service")
     for spec in running:
         if spec.name in wanted and spec.name in stack.uncounted:

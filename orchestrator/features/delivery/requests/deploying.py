@@ -14,17 +14,21 @@ from swarm.v1.stacks_pb2 import Author, Rehearsal, Release, ReleaseCheck, StackR
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Change, Snapshot
-from orchestrator.core.volumes.emptying import emptied, left_in_stack, replacements
+from orchestrator.core.volumes.emptying import mounts_left_by_deployment, replacements, replacements_losing_files
 from orchestrator.features.delivery.clones import rehearsals
-from orchestrator.features.delivery.clones.settings import is_in_use, lasting_settings, with_policy
+from orchestrator.features.delivery.clones.settings import is_in_use, store_stack_settings, with_policy
 from orchestrator.features.delivery.releases import candidates
 from orchestrator.features.delivery.releases.beginning import Submitted
-from orchestrator.features.delivery.releases.history import ReleaseHistory, preceded_by
-from orchestrator.features.delivery.releases.left_data import left_data
+from orchestrator.features.delivery.releases.history import ReleaseHistory, merge_into_commits
+from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.policy import deploy_with_policy
-from orchestrator.features.delivery.requests.approval import hold, newer_changes, unapproved_uses
-from orchestrator.features.delivery.requests.bases import changed_since, rebase
+from orchestrator.features.delivery.requests.approval import (
+    hold_for_approval,
+    reasons_from_newer_changes,
+    unapproved_foreign_uses,
+)
+from orchestrator.features.delivery.requests.bases import record_base, services_changed_since
 from orchestrator.features.delivery.requests.ledger import Ledger
 from orchestrator.features.delivery.requests.pushes import may_release
 from orchestrator.features.delivery.requests.states import UNATTENDED, is_unsubmitted, move
@@ -54,23 +58,25 @@ def deploy(
     if request.uncounted:
         stack = replace(stack, services=deepcopy(stack.services), uncounted=request.uncounted)
         keep_replicas(stack, CurrentObjects(services=services_of(snapshot, stack.name)))
-    entry = _entry(ledger, trigger, options, now)
+    entry = _request_for_attempt(ledger, trigger, options, now)
     request = with_policy(snapshot, _with_authors(request, options.author(trigger)))
-    changes, options = lasting_settings(snapshot, request, stack, options, now, ids=ids)
+    changes, options = store_stack_settings(snapshot, request, stack, options, now, ids=ids)
     is_request = not request.rehearse.only
     options = replace(options, request=entry.number if is_request else 0)
     if is_request and request.HasField("policy"):
         options = replace(options, policy=request.policy)
     made = _begin(snapshot.with_changes(changes), entry, stack, options, now, request=request, ids=ids, empty=empty)
-    made = made._replace(commits=preceded_by(changes, made.commits))
+    made = made._replace(commits=merge_into_commits(changes, made.commits))
     if not is_request:
         return made
     _supersede(ledger, entry, {spec.name for spec in stack.services}, prune=bool(options.pruning))
-    return submitted(ledger, entry, made, ids)
+    return store_request(ledger, entry, made, ids)
 
 
 def _check_nothing_emptied(snapshot: Snapshot, stack: Stack, empty: Collection[str], *, prune: bool) -> None:
-    if found := emptied(snapshot, replacements(snapshot, left_in_stack(snapshot, stack.services, prune=prune)), empty):
+    if found := replacements_losing_files(
+        snapshot, replacements(snapshot, mounts_left_by_deployment(snapshot, stack.services, prune=prune)), empty
+    ):
         raise emptying_refusal(list(map(str, found)))
 
 
@@ -103,7 +109,7 @@ def _begin(
     if may_wait and stack_named(snapshot, name).policy.rehearse and not asks_rehearsal:
         risks.append("it turns rehearsals off, because its files lack `x-release.rehearse` or misspell it")
     entry.ClearField("shown_uses")  # of an earlier attempt
-    uses = unapproved_uses(snapshot, entry, stack)
+    uses = unapproved_foreign_uses(snapshot, entry, stack)
     if not (made.is_new or risks or uses or request.rehearse.only):
         return made
     rehearses = asks_rehearsal and is_in_use(snapshot, name, now, ids)
@@ -111,14 +117,17 @@ def _begin(
         options, rehearsal=Rehearsal(spec=request.rehearse, is_skipped=not rehearses), uncounted=request.uncounted
     )
     if may_wait:  # a volume may get files during a rehearsal
-        risks += left_data(snapshot, stack, prune=prune, empty=() if rehearses else empty)
-    risks += newer_changes(entry, changed_since(snapshot, entry, stack, prune=prune))
+        risks += describe_data_left_behind(snapshot, stack, prune=prune, empty=() if rehearses else empty)
+    risks += reasons_from_newer_changes(entry, services_changed_since(snapshot, entry, stack, prune=prune))
     if risks or uses:
-        history, held = ReleaseHistory(snapshot, name, ids), candidates.numbered(snapshot, name, options, ids)
+        history, held = (
+            ReleaseHistory(snapshot, name, ids),
+            candidates.new_rehearsal_record(snapshot, name, options, ids),
+        )
         history.adopt(now)
         history.set_contents(held, stack)
-        hold(snapshot, entry, held, risks, uses)
-        return Submitted(history.commits(candidates.added(snapshot, held)), held)
+        hold_for_approval(snapshot, entry, held, risks, uses)
+        return Submitted(history.commits(candidates.add_rehearsal_record(snapshot, held)), held)
     if rehearses:
         return rehearsals.begin(snapshot, stack, options, now, ids)
     if request.rehearse.only:
@@ -128,7 +137,7 @@ def _begin(
     return made
 
 
-def submitted(ledger: Ledger, request: StackRequest, made: Submitted, ids: IdSource) -> Submitted:
+def store_request(ledger: Ledger, request: StackRequest, made: Submitted, ids: IdSource) -> Submitted:
     """Links the request to the release or rehearsal in `made`, and returns `made` with transactions that also store the
     request."""
     if made.release.HasField("rehearsal"):
@@ -140,7 +149,7 @@ def submitted(ledger: Ledger, request: StackRequest, made: Submitted, ids: IdSou
     return made._replace(commits=ledger.commits(ids, made.commits))
 
 
-def abandon(
+def record_refused_deployment(
     snapshot: Snapshot, name: str, reason: str, now: float, *, ids: IdSource, options: ReleaseOptions
 ) -> list[Change]:
     """Records a deployment that the managers never accepted as a failed request.
@@ -151,7 +160,7 @@ def abandon(
     return [*chain(*ledger.commits(ids))] if snapshot.releases.named(name) else []
 
 
-def _entry(
+def _request_for_attempt(
     ledger: Ledger, trigger: StackRequest.Trigger.ValueType, options: ReleaseOptions, now: float
 ) -> StackRequest:
     if trigger == StackRequest.TRIGGER_PUSH:
@@ -159,7 +168,7 @@ def _entry(
     if not (failed := ledger.get(options.request)).HasField("retry_at"):
         return ledger.add(trigger, options, now)
     move(failed, StackRequest.CAUSE_ATTEMPT_BEGAN)
-    rebase(ledger.snapshot, ledger.name, failed)  # an image update begins with the stack as it is now
+    record_base(ledger.snapshot, ledger.name, failed)  # an image update begins with the stack as it is now
     return failed
 
 

@@ -12,26 +12,30 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.audit import AuditLog
 from orchestrator.features.delivery.clones import rehearsals
 from orchestrator.features.delivery.requests.ledger import Ledger
-from orchestrator.features.delivery.requests.states import record_of
+from orchestrator.features.delivery.requests.states import release_or_rehearsal_of
 
 
-def described(snapshot: Snapshot, name: str, now: float, audit: AuditLog) -> Iterator[StackRequest]:
+def describe_requests(snapshot: Snapshot, name: str, now: float, audit: AuditLog) -> Iterator[StackRequest]:
     """Yields the stack's requests, the newest first, with details of what they wait for.
 
     A stored request without a stage is left out: its records are gone."""
     for request in reversed(Ledger(snapshot, name).requests):
-        record = record_of(snapshot, name, request)
+        record = release_or_rehearsal_of(snapshot, name, request)
         if record and request.stage == StackRequest.STAGE_REHEARSING:
-            request.detail = rehearsals.waiting_for(snapshot, record, now)
+            request.detail = rehearsals.describe_progress(snapshot, record, now)
         elif record and request.stage == StackRequest.STAGE_RELEASING:
-            request.detail = _waiting_for(snapshot, record, now)
-        elif record and request.stage == StackRequest.STAGE_WAITING and (changes := _changes(audit, request, record)):
+            request.detail = _describe_wait(snapshot, record, now)
+        elif (
+            record
+            and request.stage == StackRequest.STAGE_WAITING
+            and (changes := _describe_user_changes(audit, request, record))
+        ):
             request.detail += f"; the changes: {some_of(changes)}"
         if request.stage:
             yield request
 
 
-def _waiting_for(snapshot: Snapshot, release: Release, now: float) -> str:
+def _describe_wait(snapshot: Snapshot, release: Release, now: float) -> str:
     if release.state == RELEASE_STATE_PENDING:
         return f"waits for job {release.awaited[-1]}" if release.awaited else "".join(release.steps[-1:]).strip()
     for entry in release.services:
@@ -42,7 +46,7 @@ def _waiting_for(snapshot: Snapshot, release: Release, now: float) -> str:
     return ""
 
 
-def _changes(audit: AuditLog, request: StackRequest, held: Release) -> list[str]:
+def _describe_user_changes(audit: AuditLog, request: StackRequest, held: Release) -> list[str]:
     """Lists who has changed which settings of the services since the request began."""
     names = {spec.name for spec in held.contents.services}
     found = (

@@ -13,11 +13,11 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.requests import open_rehearsals
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds, merge_changes
 from orchestrator.features.delivery.releases import candidates
-from orchestrator.features.delivery.releases.history import Commits, saved, stack_changes
+from orchestrator.features.delivery.releases.history import Commits, changes_to_save, stack_changes
 from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.requests import pushes
-from orchestrator.features.delivery.requests.bases import rebase
-from orchestrator.features.delivery.requests.states import follow, is_unsubmitted, move
+from orchestrator.features.delivery.requests.bases import record_base
+from orchestrator.features.delivery.requests.states import is_unsubmitted, move, update_from_outcome
 from orchestrator.stacks.states import OPEN_STAGES
 
 KEPT_REQUESTS = 20  # the newest of each stack, besides the open ones
@@ -34,7 +34,7 @@ class Ledger:
         self.requests = list(copy_of(stack_named(snapshot, name)).requests)  # the oldest first
         self.source = copy_of(snapshot.table(kinds.SOURCE).by_name(name) or Source())
         self._ended: list[Change] = []
-        self._settle(snapshot)
+        self._refresh_requests(snapshot)
 
     @property
     def push(self) -> StackRequest:
@@ -51,7 +51,7 @@ class Ledger:
         made.number = 1 + max((each.number for each in self.requests), default=0)
         made.author.MergeFrom(options.author(trigger))
         move(made, StackRequest.CAUSE_ATTEMPT_BEGAN)
-        rebase(self.snapshot, self.name, made)
+        record_base(self.snapshot, self.name, made)
         self.requests.append(made)
         return made
 
@@ -72,7 +72,7 @@ class Ledger:
         one."""
         *earlier, last = decided or [[]]
         after = self.snapshot.with_changes(merge_changes([*chain(*earlier), *last, *self._ended]))
-        self._settle(after)
+        self._refresh_requests(after)
         stack, source = copy_of(stack_named(after, self.name)), copy_of(self.source)
         del stack.requests[:]
         for each in self.requests:
@@ -80,18 +80,18 @@ class Ledger:
                 stack.requests.append(each)
         changes = [*last, *self._ended, *stack_changes(after, self.name, stack, ids)]
         if source.id:
-            changes += saved(after.get(kinds.SOURCE, source.id), source)
+            changes += changes_to_save(after.get(kinds.SOURCE, source.id), source)
         return list(filter(None, [*earlier, merge_changes(changes)]))
 
-    def _settle(self, snapshot: Snapshot) -> None:
+    def _refresh_requests(self, snapshot: Snapshot) -> None:
         for request in self.requests:
             # Once a later request exists, a failed rehearsal is not judged again.
             if request.stage != StackRequest.STAGE_FAILED or request.release or request is self.requests[-1]:
-                follow(snapshot, self.name, request)
+                update_from_outcome(snapshot, self.name, request)
             if request.trigger == StackRequest.TRIGGER_PUSH and request is not self.push:
                 request.ClearField("retry_at")
                 if is_unsubmitted(request):
                     move(request, StackRequest.CAUSE_OVERTAKEN, "its commit is no longer the newest")
             if request.release or not (request.stage in OPEN_STAGES or is_unsubmitted(request)):
                 request.ClearField("base")
-        pushes.derive(snapshot, self.source, self.get, self._running)
+        pushes.derive_deployments(snapshot, self.source, self.get, self._running)

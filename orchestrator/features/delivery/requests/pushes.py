@@ -35,7 +35,7 @@ def is_open(deployment: Deployment) -> bool:
     return deployment.state in _OPEN or bool(deployment.waiting_request)
 
 
-def derive(
+def derive_deployments(
     snapshot: Snapshot, source: Source, request_of: Callable[[int], Request], running: Collection[str] | None
 ) -> None:
     """Updates the source's deployments in place from their requests.
@@ -51,16 +51,16 @@ def derive(
         deployment.ClearField("retry_at")
         is_final = index or deployment.state == Deployment.ROLLED_BACK or deployment.release not in (0, *releases)
         if request.number and (is_open(deployment) or not is_final):
-            _copy(snapshot, source, deployment, with_shared_outcome(snapshot, source.spec.name, request))
+            _update_from_request(snapshot, source, deployment, with_shared_outcome(snapshot, source.spec.name, request))
     if source.status.deployments:
-        _compare_with_current(source, releases)
+        _mark_served_or_superseded(source, releases)
 
 
-def _copy(snapshot: Snapshot, source: Source, deployment: Deployment, request: Request) -> None:
+def _update_from_request(snapshot: Snapshot, source: Source, deployment: Deployment, request: Request) -> None:
     rehearsal = snapshot.releases.get(request.rehearsal_id)
     is_reported = deployment.rehearsal_id == request.rehearsal_id and deployment.state != Deployment.REHEARSING
     if rehearsal and has_outcome(rehearsal) and not is_reported and deployment.id == source.status.deployments[0].id:
-        source.status.log += _report(rehearsal, source.status.log)
+        source.status.log += _rehearsal_log(rehearsal, source.status.log)
     deployment.state, deployment.error = STATES[request.stage], request.detail
     deployment.release, deployment.rehearsal_id = request.release, request.rehearsal_id
     deployment.waiting_request = request.number if request.stage == Request.STAGE_WAITING else 0
@@ -72,10 +72,10 @@ def _copy(snapshot: Snapshot, source: Source, deployment: Deployment, request: R
     elif request.HasField("retry_at"):
         deployment.retry_at.CopyFrom(request.retry_at)
     elif request.stage == Request.STAGE_ROLLED_BACK:
-        _never_again(source, deployment)
+        _record_rolled_back(source, deployment)
 
 
-def _report(rehearsal: stacks.Release, log: str) -> str:
+def _rehearsal_log(rehearsal: stacks.Release, log: str) -> str:
     """Returns the lines that a rehearsal adds to the source's log.
 
     It leaves out the warnings from the rehearsal's start, which `log` has already."""
@@ -85,7 +85,7 @@ def _report(rehearsal: stacks.Release, log: str) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-def _compare_with_current(source: Source, releases: Mapping[int, stacks.Release]) -> None:
+def _mark_served_or_superseded(source: Source, releases: Mapping[int, stacks.Release]) -> None:
     """Marks the source's newest deployment as served or superseded, depending on the release that runs now.
 
     The deployment has the state SERVED for as long as its release runs, and again if a user rolls back to it."""
@@ -109,7 +109,7 @@ def _compare_with_current(source: Source, releases: Mapping[int, stacks.Release]
         newest.state, newest.error = Deployment.SUPERSEDED, f"release {current.number} has replaced it"
 
 
-def note_rollback(source: Source, restored: int) -> None:
+def record_rollback(source: Source, restored: int) -> None:
     """Records in the source that a user returns the stack to the release `restored`.
 
     That pauses the source, or the next push would undo the rollback."""
@@ -118,10 +118,10 @@ def note_rollback(source: Source, restored: int) -> None:
     for each in source.status.deployments:
         if each.release > restored and each.inputs not in kept and each.state != Deployment.ROLLED_BACK:
             each.state, each.error = Deployment.ROLLED_BACK, f"a user returned to release {restored}"
-            _never_again(source, each)
+            _record_rolled_back(source, each)
 
 
-def _never_again(source: Source, deployment: Deployment) -> None:
+def _record_rolled_back(source: Source, deployment: Deployment) -> None:
     if deployment.inputs not in source.status.rolled_back:
         source.status.rolled_back.append(deployment.inputs)
         del source.status.rolled_back[:-KEPT_ROLLED_BACK]

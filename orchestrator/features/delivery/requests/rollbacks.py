@@ -19,21 +19,21 @@ from orchestrator.core.queries.update_status import is_automatic_rollback
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.features.delivery.releases import beginning
 from orchestrator.features.delivery.releases.beginning import Submitted
-from orchestrator.features.delivery.releases.contents import by_name, captured
+from orchestrator.features.delivery.releases.contents import by_name, capture_stack
 from orchestrator.features.delivery.releases.history import ReleaseHistory
 from orchestrator.features.delivery.releases.options import ReleaseOptions
-from orchestrator.features.delivery.releases.outcomes import is_broken, serves
-from orchestrator.features.delivery.releases.rollbacks import undoing
-from orchestrator.features.delivery.requests.deploying import submitted
+from orchestrator.features.delivery.releases.outcomes import is_broken, is_converged_and_stable
+from orchestrator.features.delivery.releases.rollbacks import options_for_undoing
+from orchestrator.features.delivery.requests.deploying import store_request
 from orchestrator.features.delivery.requests.ledger import Ledger
-from orchestrator.features.delivery.requests.pushes import note_rollback
-from orchestrator.features.delivery.requests.states import record_of, with_shared_outcome
+from orchestrator.features.delivery.requests.pushes import record_rollback
+from orchestrator.features.delivery.requests.states import release_or_rehearsal_of, with_shared_outcome
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_ever_served, has_failed, has_outcome, has_served
 
 SCRIPT_DELAY = 30.0  # seconds in which a script runs its rollback; a release that began meanwhile is not its target
 _AUTOMATIC = stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK
-_ASKED = (stacks.RELEASE_SOURCE_DEPLOY, stacks.RELEASE_SOURCE_ROLLBACK)
+_REQUESTED_SOURCES = (stacks.RELEASE_SOURCE_DEPLOY, stacks.RELEASE_SOURCE_ROLLBACK)
 _BROKEN = (stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_ROLLED_BACK)
 _FAILURES = (
     StackRequest.STAGE_FAILED,
@@ -67,27 +67,27 @@ def roll_back(  # noqa: C901
     if stack_named(snapshot, name).removing:
         raise FailedPrecondition(f'stack "{name}" is being removed; deploy it again when it is gone')
     ledger, history = Ledger(snapshot, name), ReleaseHistory(snapshot, name, ids)
-    joined = None if number else _joined(history)
+    joined = None if number else _target_of_service_rollback(history)
     if number or not (joined or (history.releases and has_failed(history.last))):
         history.adopt(now)
     if not history.releases:
         raise NotFound(f"nothing found in stack: {name}")
     user = options.user
-    is_disarmed = not number and _is_disarmed(ledger, history, user, now, if_failed=if_failed)
-    undoes_last = if_failed or (not number and _is_own_unserved(ledger, history, user))
+    is_disarmed = not number and _should_change_nothing(ledger, history, user, now, if_failed=if_failed)
+    undoes_last = if_failed or (not number and _is_users_unserved_release(ledger, history, user))
     if number or is_disarmed:
-        target = _numbered(history, number) if number else None
+        target = _require_served_release(history, number) if number else None
     else:
-        target = joined or _previous(history, now, undoes_last=undoes_last)
+        target = joined or _default_target(history, now, undoes_last=undoes_last)
     if undoes_last:
-        options = undoing(history.last, options)
+        options = options_for_undoing(history.last, options)
 
     request = ledger.add(StackRequest.TRIGGER_ROLLBACK, options, now)
     options = replace(options, request=request.number)
     # Other requests continue, and then wait because their base has changed.
     ledger.supersede(lambda each: is_disarmed and each.actor.user == user, ledger.began(request))
     if target is None:
-        made = staying(snapshot, name)
+        made = unchanged_result(snapshot, name)
     else:
         if (one_way := history.one_way_since(target)) is not None:
             risk = f"release {one_way.number} was approved as one-way: earlier ones failed on its data in the rehearsal"
@@ -99,30 +99,30 @@ def roll_back(  # noqa: C901
             options = replace(options, warnings=[*options.warnings, risk])
         made = beginning.roll_back(history, target, options, now, dry_run=dry_run, empty=empty)
     if ledger.source.id and target:
-        note_rollback(ledger.source, target.number)
+        record_rollback(ledger.source, target.number)
         made.release.warnings.append("a rollback pauses following; to continue: " + swarmctl("source resume {}", name))
-    return made if dry_run else submitted(ledger, request, made, ids)
+    return made if dry_run else store_request(ledger, request, made, ids)
 
 
-def _own_request(ledger: Ledger, user: str) -> StackRequest:
+def _last_request_of(ledger: Ledger, user: str) -> StackRequest:
     """Returns the user's last request, or an empty one if there is none."""
     return next((each for each in reversed(ledger.requests) if each.user == user), StackRequest())
 
 
 def _is_last_deployer(ledger: Ledger, history: ReleaseHistory, user: str) -> bool:
     """Whether the user's last request is a deployment, and its release the last one."""
-    own, last = _own_request(ledger, user), history.last
+    own, last = _last_request_of(ledger, user), history.last
     return (own.trigger, own.release) == (StackRequest.TRIGGER_DEPLOY, last.number) and not last.restores
 
 
-def _is_own_unserved(ledger: Ledger, history: ReleaseHistory, user: str) -> bool:
+def _is_users_unserved_release(ledger: Ledger, history: ReleaseHistory, user: str) -> bool:
     """Whether the last release is the user's last deployment, and has failed or has no outcome yet."""
     last = history.last
     is_unserved = not has_outcome(last) or (last.state == stacks.RELEASE_STATE_FAILED and not has_ever_served(last))
     return is_unserved and _is_last_deployer(ledger, history, user)
 
 
-def _is_disarmed(ledger: Ledger, history: ReleaseHistory, user: str, now: float, *, if_failed: bool) -> bool:
+def _should_change_nothing(ledger: Ledger, history: ReleaseHistory, user: str, now: float, *, if_failed: bool) -> bool:
     """Whether a rollback that names no release must leave the stack as it is.
 
     That is so if another command has superseded the user's deployment, or if the user's failed deployment left nothing
@@ -132,18 +132,20 @@ def _is_disarmed(ledger: Ledger, history: ReleaseHistory, user: str, now: float,
         return True  # what runs is the change of another command
     if not if_failed:
         return _follows_own_failure(ledger, history, user, now)
-    if _is_own_unserved(ledger, history, user):
+    if _is_users_unserved_release(ledger, history, user):
         return False
     is_failure = last.source == stacks.RELEASE_SOURCE_DEPLOY and last.state == stacks.RELEASE_STATE_FAILED
-    return not is_failure or all(serves(snapshot, each, now) for each in services_of(snapshot, history.name))
+    return not is_failure or all(
+        is_converged_and_stable(snapshot, each, now) for each in services_of(snapshot, history.name)
+    )
 
 
 def _follows_own_failure(ledger: Ledger, history: ReleaseHistory, user: str, now: float) -> bool:
     """Whether this rollback is the second half of `deploy || rollback`, and the failed deployment left nothing to undo.
 
     This rollback then becomes the user's last request, so a second rollback does take effect."""
-    own = _own_request(ledger, user)
-    if record := record_of(ledger.snapshot, ledger.name, own):
+    own = _last_request_of(ledger, user)
+    if record := release_or_rehearsal_of(ledger.snapshot, ledger.name, own):
         own = with_shared_outcome(ledger.snapshot, ledger.name, own)
     if own.trigger != StackRequest.TRIGGER_DEPLOY or own.stage not in _FAILURES:
         return False
@@ -154,10 +156,12 @@ def _follows_own_failure(ledger: Ledger, history: ReleaseHistory, user: str, now
     ended_at = seconds_of(record.meta.updated_at if record else own.created_at)
     later = (each for each in history.releases if seconds_of(each.meta.created_at) > ended_at)
     later = (each for each in later if has_outcome(each) or now > ended_at + SCRIPT_DELAY)
-    return not any(each.source in _ASKED and each.state != stacks.RELEASE_STATE_ROLLED_BACK for each in later)
+    return not any(
+        each.source in _REQUESTED_SOURCES and each.state != stacks.RELEASE_STATE_ROLLED_BACK for each in later
+    )
 
 
-def _numbered(history: ReleaseHistory, number: int) -> Release:
+def _require_served_release(history: ReleaseHistory, number: int) -> Release:
     name, advice = history.name, f"`{swarmctl('stack history {}', history.name)}` lists the releases"
     release = next((each for each in history.releases if each.number == number), None)
     if release is None:
@@ -168,7 +172,7 @@ def _numbered(history: ReleaseHistory, number: int) -> Release:
     return release
 
 
-def _joined(history: ReleaseHistory) -> Release | None:
+def _target_of_service_rollback(history: ReleaseHistory) -> Release | None:
     """Returns the release to which a user's running `service rollback` is taking the stack, or None.
 
     The stack's rollback takes the same target. Otherwise it would treat the `service rollback` as a manual change, and
@@ -183,7 +187,7 @@ def _joined(history: ReleaseHistory) -> Release | None:
     return next((each for each in (last, *earlier) if not _was_rolled_back(history, each)), last)
 
 
-def _unreached(history: ReleaseHistory, rollback: Release) -> Release | None:
+def _unreached_target(history: ReleaseHistory, rollback: Release) -> Release | None:
     """Returns the target of `rollback` if a service that it left on a newer version still differs from that target.
 
     Otherwise None."""
@@ -191,13 +195,13 @@ def _unreached(history: ReleaseHistory, rollback: Release) -> Release | None:
     if target is None or not rollback.kept:
         return None
     wanted = by_name(history.as_served(target), "service")
-    for spec in captured(history.snapshot, history.name).services:
+    for spec in capture_stack(history.snapshot, history.name).services:
         if spec.name in rollback.kept and changed_in_tasks(spec, wanted.get(spec.name, ServiceSpec())):
             return target
     return None
 
 
-def _previous(history: ReleaseHistory, now: float, *, undoes_last: bool) -> Release | None:
+def _default_target(history: ReleaseHistory, now: float, *, undoes_last: bool) -> Release | None:
     """Chooses the target of a rollback that names no release. Returns None if the stack is rolling back already.
 
     Releases that a user has rolled back are skipped, except with `undoes_last`. Then the rollback only undoes a failed
@@ -206,8 +210,12 @@ def _previous(history: ReleaseHistory, now: float, *, undoes_last: bool) -> Rele
     if current.restores and not has_outcome(current):
         kept = (each for each in services_of(history.snapshot, history.name) if each.spec.name in current.kept)
         # It may never finish while a service that it has kept is broken.
-        return _unreached(history, current) if any(is_broken(history.snapshot, each, now) for each in kept) else None
-    running = captured(history.snapshot, history.name).services
+        return (
+            _unreached_target(history, current)
+            if any(is_broken(history.snapshot, each, now) for each in kept)
+            else None
+        )
+    running = capture_stack(history.snapshot, history.name).services
     if has_served(current) and not history.unfinished and not _has_tasks_of(current, running):
         return current  # a manual update has not served, so no release has adopted it
     if has_ever_served(current):
@@ -218,7 +226,7 @@ def _previous(history: ReleaseHistory, now: float, *, undoes_last: bool) -> Rele
             and _has_tasks_of(current, served[-1].contents.services)
         ):
             current = served.pop()
-        if target := _unreached(history, current):
+        if target := _unreached_target(history, current):
             return target
         served = [each for each in served if each.number < (current.restores or current.number)]
     served = [each for each in served if each.contents.services]
@@ -255,7 +263,7 @@ def _has_tasks_of(release: Release, specs: Iterable[ServiceSpec]) -> bool:
     return own == others
 
 
-def staying(snapshot: Snapshot, name: str) -> Submitted:
+def unchanged_result(snapshot: Snapshot, name: str) -> Submitted:
     """Returns the result of a rollback that changes nothing.
 
     A result whose `restores` is its own number tells the client that nothing was rolled back."""

@@ -7,7 +7,7 @@ an event that may change the stage. The table `RULES` has one rule for each caus
 the request's next stage. `after` lists the stages in which the cause applies; by default these are the open ones, QUEUED to
 RELEASING. `attempts` limits the retries of unattended requests, which are pushes and image updates. Such a request gets a
 retry time until it has had that many attempts, and the delay doubles each time. If a rule has `attempts` and no retry follows,
-the request fails. `follow` finds the cause in the request's rehearsal or release.
+the request fails. `update_from_outcome` finds the cause in the request's rehearsal or release.
 """
 
 from collections.abc import Collection
@@ -28,7 +28,7 @@ type Cause = Request.Cause.ValueType
 type Stage = Request.Stage.ValueType
 
 FIRST_RETRY = 10.0  # seconds; the pause doubles with each attempt
-DETECTION = 60.0  # seconds for which a failing node may break tasks before it counts as down
+NODE_FAILURE_DETECTION_TIME = 60.0  # seconds for which a failing node may break tasks before it counts as down
 UNATTENDED = (Request.TRIGGER_PUSH, Request.TRIGGER_IMAGE)
 UNSUBMITTED = (Request.STAGE_QUEUED, Request.STAGE_BUILDING)
 _OPEN_OR_FAILED = (*OPEN_STAGES, Request.STAGE_FAILED)
@@ -91,18 +91,18 @@ def is_unsubmitted(request: Request) -> bool:
     return request.stage in UNSUBMITTED or request.HasField("retry_at")
 
 
-def record_of(snapshot: Snapshot, name: str, request: Request) -> Release | None:
+def release_or_rehearsal_of(snapshot: Snapshot, name: str, request: Request) -> Release | None:
     """Returns the request's release, or its rehearsal if it has no release yet."""
     if request.release:
         return snapshot.releases.numbered(name, request.release)
     return snapshot.releases.get(request.rehearsal_id)
 
 
-def follow(snapshot: Snapshot, name: str, request: Request) -> None:
+def update_from_outcome(snapshot: Snapshot, name: str, request: Request) -> None:
     """Updates the request's stage from the current state of its rehearsal or release."""
     if (rehearsal := snapshot.releases.get(request.rehearsal_id)) and has_served(rehearsal):
         request.release = rehearsal.rehearsal.released_as
-    if record := record_of(snapshot, name, request):
+    if record := release_or_rehearsal_of(snapshot, name, request):
         move(request, _cause_in(snapshot, record), record.error, seconds_of(record.meta.updated_at))
     elif request.stage in OPEN_STAGES and request.stage not in UNSUBMITTED:
         move(request, Request.CAUSE_OVERTAKEN, "the stack's history no longer has it")
@@ -116,7 +116,7 @@ def with_shared_outcome(snapshot: Snapshot, name: str, request: Request) -> Requ
     found = deepcopy(request)
     if found.stage == Request.STAGE_UNCHANGED:
         found.stage = Request.STAGE_RELEASING
-        follow(snapshot, name, found)
+        update_from_outcome(snapshot, name, found)
     return found
 
 
@@ -126,7 +126,9 @@ def _cause_in(snapshot: Snapshot, record: Release) -> Cause:
     if record.state in _OUTCOMES or not record.HasField("rehearsal"):
         return _OUTCOMES.get(record.state, Request.CAUSE_RELEASE_FAILED)
     began, ended = seconds_of(record.meta.created_at), seconds_of(record.meta.updated_at)
-    was_disturbed = any(began < seconds_of(node.status.since) < ended + DETECTION for node in snapshot.nodes)
+    was_disturbed = any(
+        began < seconds_of(node.status.since) < ended + NODE_FAILURE_DETECTION_TIME for node in snapshot.nodes
+    )
     if record.error_kind in (Unavailable.__name__, InternalError.__name__) or (
         record.rehearsal.stage and was_disturbed
     ):

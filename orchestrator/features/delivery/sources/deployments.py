@@ -52,7 +52,7 @@ def next_poll(source: Source, last: float) -> float:
     return min(regular, retry) if retry and not source.status.error else regular
 
 
-def note_poll(ledger: Ledger, polled: Polled, new_id: str, now: float) -> None:
+def record_poll(ledger: Ledger, polled: Polled, new_id: str, now: float) -> None:
     """Records the result of a poll in the source.
 
     Adds a deployment with the id `new_id` if the files have changed or a deployment is due."""
@@ -60,7 +60,7 @@ def note_poll(ledger: Ledger, polled: Polled, new_id: str, now: float) -> None:
     status.error, status.generation = polled.error[:MAX_ERROR], source.spec.generation
     status.known_hosts = polled.known_hosts or status.known_hosts
     status.head = polled.commit or status.head
-    inputs, last = _inputs(source.spec, polled.tree), next(iter(status.deployments), Deployment())
+    inputs, last = _inputs_digest(source.spec, polled.tree), next(iter(status.deployments), Deployment())
     if not polled.tree or not (is_due(source, now) or inputs != last.inputs):
         return
     if is_unsubmitted(request) and (last.inputs, last.generation) == (inputs, source.spec.generation):
@@ -88,12 +88,12 @@ def note_poll(ledger: Ledger, polled: Polled, new_id: str, now: float) -> None:
         move(request, StackRequest.CAUSE_REFUSED, polled.refusal)
 
 
-def _inputs(spec: SourceSpec, tree: str) -> str:
+def _inputs_digest(spec: SourceSpec, tree: str) -> str:
     read = [tree, list(spec.files), list(spec.profiles), sorted(spec.variables.items())]
     return hashlib.sha256(json.dumps(read).encode()).hexdigest()[:32]
 
 
-def note_exit(ledger: Ledger, code: int, error: str, now: float) -> None:
+def record_exit(ledger: Ledger, code: int, error: str, now: float) -> None:
     """Records that the process of the newest deployment has exited.
 
     Changes nothing if the process has already submitted the stack to the managers."""

@@ -75,31 +75,33 @@ class SourceFollower:
         for source in snapshot.table(kinds.SOURCE):
             if source.spec.url:
                 polls = not (source.spec.paused or is_on_standby(snapshot.cluster))
-                keep = partial(self._keep, source.id, source.spec.name, polls=polls)
+                keep = partial(self._run_source, source.id, source.spec.name, polls=polls)
                 yield ObjectJob(f"source {source.spec.name}", keep, (source.id, _settings(source), polls))
 
-    async def _keep(self, source_id: str, name: str, *, polls: bool) -> None:
+    async def _run_source(self, source_id: str, name: str, *, polls: bool) -> None:
         """Follows one source, and returns if its settings change so that the job must begin again.
 
         A source that does not poll still records the outcomes of its releases."""
         with self.store.changes(kinds.SOURCE, kinds.RELEASE, kinds.STACK) as watch:
-            source = await self._settle(source_id)
+            source = await self._refresh_source(source_id)
             async with first_failure() as group:
                 following = group.create_task(self._follow(source_id)) if polls else None
                 async for events in watch:
-                    if not _concerns(events, name):
+                    if not _concerns_stack(events, name):
                         continue
-                    before, source = source, await self._settle(source_id)
+                    before, source = source, await self._refresh_source(source_id)
                     if not (following and before and source) or before.spec == source.spec:
                         continue
-                    if _settings(before) != _settings(source) or not await self._joins(before, source):
+                    if _settings(before) != _settings(source) or not await self._reuse_running_deployment(
+                        before, source
+                    ):
                         await cancel_and_wait(following)
                         return  # the job begins again
 
-    async def _settle(self, source_id: str) -> Source | None:
+    async def _refresh_source(self, source_id: str) -> Source | None:
         return await self._edit(source_id, lambda _: None)
 
-    async def _joins(self, before: Source, source: Source) -> bool:
+    async def _reuse_running_deployment(self, before: Source, source: Source) -> bool:
         """Answers a sync with the running build or rehearsal, if the repository has no newer commit.
 
         Returns whether it did."""
@@ -158,7 +160,7 @@ class SourceFollower:
 
         It looks again now and then, because a rehearsal or a lost node may call for a retry meanwhile."""
         last, began = self.clock.wall(), self.clock.monotonic()
-        while not trigger.is_set() and (source := await self._settle(source_id)):
+        while not trigger.is_set() and (source := await self._refresh_source(source_id)):
             left = deployments.next_poll(source, last) - last - (self.clock.monotonic() - began)
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left, FIRST_RETRY)):
@@ -188,10 +190,10 @@ class SourceFollower:
             started = await self._edit(source.id, start)
             if not started or not _is_newest(started, deployment_id, SourceDeployment.BUILDING):
                 return
-            if workspace.has_checkout or await self._fetched_again(started, polled, workspace):
+            if workspace.has_checkout or await self._fetch_again(started, polled, workspace):
                 await self._deploy(source, deployment_id, workspace)
 
-    async def _fetched_again(self, source: Source, first: Polled, workspace: SourceWorkspace) -> bool:
+    async def _fetch_again(self, source: Source, first: Polled, workspace: SourceWorkspace) -> bool:
         """Fetches the files again into a workspace that was emptied to save disk space. Returns whether they are the
         same as at the `first` poll.
 
@@ -200,12 +202,12 @@ class SourceFollower:
         if again.tree == first.tree:
             return True
         code, error = Unavailable.exit_code, again.error or again.refusal or f"commit {again.commit[:7]} was pushed"
-        await self._edit(source.id, partial(deployments.note_exit, code=code, error=error, now=self.clock.wall()))
+        await self._edit(source.id, partial(deployments.record_exit, code=code, error=error, now=self.clock.wall()))
         return False
 
     def _note_poll(self, spec: SourceSpec, polled: Polled, new_id: str, ledger: Ledger) -> None:
         if ledger.source.spec == spec:  # otherwise this task is about to be cancelled
-            deployments.note_poll(ledger, polled, new_id, self.clock.wall())
+            deployments.record_poll(ledger, polled, new_id, self.clock.wall())
 
     async def _deploy(self, source: Source, deployment_id: str, workspace: SourceWorkspace) -> None:
         async def on_log(text: str, skipped: int) -> None:
@@ -215,10 +217,10 @@ class SourceFollower:
             await self._edit(source.id, note_log)
 
         code, error = await self.workers.deploy(source, deployment_id, workspace, on_log)
-        await self._edit(source.id, partial(deployments.note_exit, code=code, error=error, now=self.clock.wall()))
+        await self._edit(source.id, partial(deployments.record_exit, code=code, error=error, now=self.clock.wall()))
 
 
-def _concerns(events: Events, stack: str) -> bool:
+def _concerns_stack(events: Events, stack: str) -> bool:
     changed: Iterator[Any] = (each.new or each.old for each in events.changes or ())
     names = (each.stack if isinstance(each, Release) else each.spec.name for each in changed)
     return events.changes is None or stack in names

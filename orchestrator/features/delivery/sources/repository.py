@@ -59,7 +59,7 @@ async def _poll(snapshot: Snapshot, source: Source, known_commit: str, workspace
     job = {name: getattr(spec, name) for name in ("url", "branch", "path", "username", "password", "ssh_key", "ca_pem")}
     job |= {"known_hosts": spec.known_hosts or source.status.known_hosts, "known_commit": known_commit}
     team = team_of(snapshot, source)
-    addresses = _allowed(snapshot, team, await _resolved(team, server.host), server.port)
+    addresses = _allowed_addresses(snapshot, team, await _resolve_host(team, server.host), server.port)
     sandbox = Sandbox(server.host, server.port, addresses)
     sandbox.tunnel = partial(lfs_addresses, snapshot, team, addresses)
     code = None
@@ -79,7 +79,7 @@ async def _poll(snapshot: Snapshot, source: Source, known_commit: str, workspace
     return polled
 
 
-async def _resolved(team: TeamSpec | None, host: str) -> list[str]:
+async def _resolve_host(team: TeamSpec | None, host: str) -> list[str]:
     """Resolves a host name to its addresses. Raises FailedPrecondition.
 
     A team gets only IPv4 addresses: tasks have no IPv6, so teams have no egress rules for it."""
@@ -103,9 +103,9 @@ async def lfs_addresses(
     `server` has the addresses of the Git server. For a team, its egress rules decide. Without a team, a public server
     may name only public addresses, and a private server no loopback address. Otherwise the server could probe our
     network."""
-    addresses = await _resolved(team, host)
+    addresses = await _resolve_host(team, host)
     if team is not None:
-        return _allowed(snapshot, team, addresses, port)
+        return _allowed_addresses(snapshot, team, addresses, port)
     least = max(map(_scope, server))
     if allowed := [each for each in addresses if _scope(each) >= least]:
         return allowed
@@ -128,11 +128,13 @@ def _scope(address: str) -> _Scope:
     return _Scope.PUBLIC if is_public(parsed) and not is_metadata else _Scope.PRIVATE
 
 
-def _allowed(snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], port: int) -> list[str]:
+def _allowed_addresses(snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], port: int) -> list[str]:
     """The addresses to which the team may connect. Raises PermissionDenied if there is none."""
     if team is None:
         return addresses
-    if allowed := [each for each in addresses if may_connect(snapshot, team, each, port, is_own=_is_own(each))]:
+    if allowed := [
+        each for each in addresses if may_connect(snapshot, team, each, port, is_own=_is_local_address(each))
+    ]:
         return allowed
     if _scope(first := addresses[0]) is _Scope.LOOPBACK:
         raise PermissionDenied(f"{first} is the leader itself, to which no team may connect")
@@ -155,7 +157,7 @@ def may_connect(snapshot: Snapshot, team: TeamSpec, address: str, port: int, *, 
     return is_open(egress, IPv4Network(address), port, is_host=is_own, is_public=is_published)
 
 
-def _is_own(address: str) -> bool:
+def _is_local_address(address: str) -> bool:
     """Whether this host has the address.
 
     The kernel sends from an address to itself only if it has that address. This sends no packet."""

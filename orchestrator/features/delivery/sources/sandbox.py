@@ -141,7 +141,7 @@ class Sandbox:
         return await process.wait()
 
     async def _relay_all(self, channel: socket.socket) -> None:
-        descriptors = await _received_descriptors(channel, len(self._ports))
+        descriptors = await _receive_descriptors(channel, len(self._ports))
         with ExitStack() as listeners:
             async with asyncio.TaskGroup() as relays:
                 for port, descriptor in zip(self._ports, descriptors, strict=False):
@@ -189,7 +189,7 @@ async def _connect(addresses: Sequence[str], port: int) -> tuple[asyncio.StreamR
     raise Unavailable(f"{problem}, port {port}")
 
 
-async def _received_descriptors(channel: socket.socket, count: int) -> list[int]:
+async def _receive_descriptors(channel: socket.socket, count: int) -> list[int]:
     """Waits for the descriptors that the process sends. Empty if the process has failed before it listened."""
     loop, readable = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(channel, readable.set)

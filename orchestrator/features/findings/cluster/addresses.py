@@ -17,13 +17,13 @@ from orchestrator.core.store import Snapshot
 SILENCE_AFTER_MOVE = 600.0  # seconds from a change of the managers' addresses until a node that lost them is down
 
 
-def to_regain_address(snapshot: Snapshot, node: Node) -> str:
+def advice_for_lost_address(snapshot: Snapshot, node: Node) -> str:
     """The advice that a node reports when its host has lost its advertised address. Empty if it has that address."""
     lost = lost_address(node)
     return reported_advice(snapshot, node, lost.advice) if lost else ""
 
 
-def if_moved(snapshot: Snapshot, node: Node) -> str:
+def advice_for_changed_address(snapshot: Snapshot, node: Node) -> str:
     """Extra advice for an unreachable node, in case its address or the managers' addresses have changed.
 
     Each sentence begins with a full stop. Empty if a new address would not cut the node off."""
@@ -40,7 +40,7 @@ def if_moved(snapshot: Snapshot, node: Node) -> str:
     return advice
 
 
-def to_find_managers(snapshot: Snapshot, own_address: str) -> str:
+def advice_for_moved_manager(snapshot: Snapshot, own_address: str) -> str:
     """The advice for a manager that reaches no majority after its address changed. `own_address` is the new
     HOST:PORT."""
     has_firewall = snapshot.cluster is not None and snapshot.cluster.spec.firewall

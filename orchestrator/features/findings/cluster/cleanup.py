@@ -9,8 +9,8 @@ from swarm.specs.scheduling.schedules import show_time
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.images.garbage import beyond_limits
-from orchestrator.core.queries.clones import short_node
+from orchestrator.core.images.garbage import garbage_beyond_limits
+from orchestrator.core.queries.clones import node_short_of_disk
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.features.findings.finding import NOTE, finding
 
@@ -22,9 +22,9 @@ def cleanup_findings(snapshot: Snapshot) -> Iterator[Finding]:
         return
     begins_at = cleanup_begins_at(snapshot.cluster)
     when = f"at {show_time(begins_at, '')}" if math.isfinite(begins_at) else f"once the label {CLEANUP_LABEL} is a time"
-    garbage = beyond_limits(snapshot, begins_at)
+    garbage = garbage_beyond_limits(snapshot, begins_at)
     images = [each.name for image in garbage.images for each in image.names[-1:]]
-    clones = [each.spec.name for each in snapshot.table(kinds.STACK) if short_node(snapshot, each)]
+    clones = [each.spec.name for each in snapshot.table(kinds.STACK) if node_short_of_disk(snapshot, each)]
     going = {"old images": images, "old tags": garbage.names, "clones on short disks, with their data": sorted(clones)}
     listed = "; ".join(f"{what} ({some_of(names, NAMED)})" for what, names in going.items() if names)
     problem = (

@@ -10,7 +10,7 @@ from swarm.v1.types_pb2 import Service, Volume
 from orchestrator.core.controllers.planned_times import ran_until
 from orchestrator.core.controllers.runs import is_scheduled
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.backups.schedule import subjects
+from orchestrator.core.volumes.backups.schedule import backup_subjects
 from orchestrator.features.findings.finding import NOTE, finding
 
 _CHECK = "check the leader's clock. If it is right, "
@@ -23,7 +23,7 @@ def future_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             when = show_time(until, service.spec.schedule.time_zone)
             problem = f"skips its runs until {when}, because it has run for those times already"
             yield finding("service", service.spec.name, "runs-ahead", problem, _CHECK + "wait", severity=NOTE)
-    for subject in subjects(snapshot):
+    for subject in backup_subjects(snapshot):
         if is_ahead(date := seconds_of(subject.backup.contents_at), now):
             problem = (
                 f"has a backup dated {show_time(date, '')}. New ones get later dates, so the retention keeps fewer"

@@ -7,13 +7,13 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Node, Service, Task, Volume
 
-from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.faults import Fault
 from orchestrator.core.store.hashes import Difference
 from orchestrator.features.findings.finding import NOTE, Compared, Observed, finding
 
-REPORT = f"This is a bug: please report it with the file of `{swarmctl('doctor --report FILE')}`"
+REPORT_BUG_ADVICE = f"This is a bug: please report it with the file of `{swarmctl('doctor --report FILE')}`"
 # Comparisons that have failed in a row. There is one each minute, and a restart of a manager may cost one.
 MISSES_FOR_NOTE, MISSES_FOR_WARNING = 2, 10
 
@@ -22,7 +22,7 @@ def fault_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Find
     """Returns one finding for each object that the managers skip, because their code raises an exception on it."""
     found: dict[tuple[str, str], Finding] = {}
     for fault in faults:
-        each = _set_aside(snapshot, fault)
+        each = _set_aside_finding(snapshot, fault)
         found.setdefault((each.type, each.name), each)
     return iter(found.values())
 
@@ -30,13 +30,13 @@ def fault_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Find
 def unchecked_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Finding]:
     """Reports the checks that raised an exception, because the list of findings may then be incomplete."""
     for fault in faults:
-        type_, name = _subject(snapshot, fault)
+        type_, name = _type_and_name_of(snapshot, fault)
         start = "may have further problems" if name else "This list may be incomplete"
         problem = f"{start}, because {fault.step} fails{' on it' if name else ''} ({fault.error})"
-        yield finding(type_, name, "not-checked", problem, REPORT)
+        yield finding(type_, name, "not-checked", problem, REPORT_BUG_ADVICE)
 
 
-def _subject(snapshot: Snapshot, fault: Fault) -> tuple[str, str]:
+def _type_and_name_of(snapshot: Snapshot, fault: Fault) -> tuple[str, str]:
     """The type and the name of the object under which a fault is reported. A task's fault goes to its service."""
     found = snapshot.table(fault.kind).get(fault.id) if fault.kind else None
     if isinstance(found, Task):
@@ -48,14 +48,15 @@ def _subject(snapshot: Snapshot, fault: Fault) -> tuple[str, str]:
     return "swarm", ""
 
 
-def _set_aside(snapshot: Snapshot, fault: Fault) -> Finding:
-    type_, name = _subject(snapshot, fault)
-    problem, advice = f"is set aside, because {fault.step} fails on it ({fault.error})", REPORT
+def _set_aside_finding(snapshot: Snapshot, fault: Fault) -> Finding:
+    type_, name = _type_and_name_of(snapshot, fault)
+    problem, advice = f"is set aside, because {fault.step} fails on it ({fault.error})", REPORT_BUG_ADVICE
     if type_ == "service":
         problem += ": its tasks keep running, but it may get no new ones"
-        advice = f"an update of the service may end it. {REPORT}"
+        advice = f"an update of the service may end it. {REPORT_BUG_ADVICE}"
         if (service := snapshot.services.by_name(name)) and service.previous_revision_id:
-            advice = f"an update may end it; to undo the last one: `{swarmctl('service rollback {}', name)}`. {REPORT}"
+            rollback = swarmctl("service rollback {}", name)
+            advice = f"an update may end it; to undo the last one: `{rollback}`. {REPORT_BUG_ADVICE}"
     elif type_ == "volume":
         problem += ": it may not move or fail over"
     elif fault.kind is None:
@@ -77,7 +78,7 @@ def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
         if compared.difference is not None:
             differences[each.member.node_id] = compared.difference
         if compared.misses >= MISSES_FOR_NOTE and each.reachable:
-            yield _not_compared(snapshot.nodes.name_of(each.member.node_id), compared)
+            yield _not_compared_finding(snapshot.nodes.name_of(each.member.node_id), compared)
     ((common, count),) = Counter(differences.values()).most_common(1)
     has_majority = 2 * count > len(voters)
     right: Difference = common if has_majority else frozenset()
@@ -85,16 +86,18 @@ def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
         if found != right and (node := snapshot.nodes.get(node_id)) is not None:
             what = ", ".join(sorted({kind for kind, _ in found ^ right}))
             others = "most managers" if has_majority else "the leader, and no majority shows which is right"
-            name = reference(snapshot, node)
+            name = node_reference(snapshot, node)
             rejoin = f"{swarmctl('node demote {}', name)} && {swarmctl('node promote {}', name)}"
             advice = f"give it a fresh copy; on another manager, run `{rejoin}`"
             if not has_majority and len(differences) < len(voters):  # this one may have the last good copy
                 advice = "demote no manager until the leader has compared all; they must be up and run the same version"
             problem = f"has another state ({what}) than {others}"
-            yield finding("manager", snapshot.nodes.name_of(node_id), "state-differs", problem, f"{advice}. {REPORT}")
+            yield finding(
+                "manager", snapshot.nodes.name_of(node_id), "state-differs", problem, f"{advice}. {REPORT_BUG_ADVICE}"
+            )
 
 
-def _not_compared(name: str, compared: Compared) -> Finding:
+def _not_compared_finding(name: str, compared: Compared) -> Finding:
     """The finding for a manager whose state was not compared with the leader's.
 
     If they run different versions, it stays a note, because that is normal during an upgrade of any length."""

@@ -11,12 +11,12 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, Cluster, HostFault, Node, Unfit
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.features.findings.cluster.addresses import to_regain_address
+from orchestrator.features.findings.cluster.addresses import advice_for_lost_address
 from orchestrator.features.findings.finding import CRITICAL, WARNING, Kind, finding
 from orchestrator.features.findings.network.paths import MESH_PORTS
 
 UNFIT: Kind = "unfit"
-_SPARED = {
+_REASONS_TO_STAY_IN_SERVICE = {
     Unfitness.SPARED_TOO_MANY: "too few other nodes are fit",
     Unfitness.SPARED_LAST_PROXY: "it has the last proxy",
 }
@@ -34,10 +34,10 @@ def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
     if not node.status.HasField("unfit") or not (node.status.state == NODE_STATE_READY or is_out_of_service(node)):
         return None
     unfit, name = node.status.unfit, node_name(node)
-    problem, advice = f"is unfit: {why_unfit(node)}", _repair(snapshot, node)
+    problem, advice = f"is unfit: {why_unfit(node)}", _repair_advice(snapshot, node)
     if unfit.spared:
         problem += ". It stays in service"
-        if reason := _SPARED.get(unfit.spared):
+        if reason := _REASONS_TO_STAY_IN_SERVICE.get(unfit.spared):
             problem += f", because {reason}"
     elif node.description.HasField("fault"):
         problem += ". It counts as down until that has ended"
@@ -48,10 +48,10 @@ def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
     return finding("node", name, UNFIT, problem, advice, severity=severity, since=seconds_of(unfit.since))
 
 
-def _repair(snapshot: Snapshot, node: Node) -> str:
+def _repair_advice(snapshot: Snapshot, node: Node) -> str:
     if node.status.unfit.fault.kind != HostFault.KIND_TUNNELS:
         return "see `dmesg` on that host, repair its disk, and reboot it"
-    if remedy := to_regain_address(snapshot, node):
+    if remedy := advice_for_lost_address(snapshot, node):
         return remedy
     ingress, port = snapshot.networks.ingress(), (snapshot.cluster or Cluster()).spec.data_path_port or VXLAN_PORT
     ports = MESH_PORTS if ingress is not None and ingress.encrypted else f"UDP port {port}"

@@ -17,12 +17,12 @@ from orchestrator.features.findings.finding import finding
 
 
 def host_name_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    yield from _shared_names(snapshot)
+    yield from _duplicate_name_findings(snapshot)
     if renamed := sorted((node for node in snapshot.nodes if node.former_names), key=node_name):
-        yield from _former_names(snapshot, renamed)
+        yield from _outdated_constraint_findings(snapshot, renamed)
 
 
-def _shared_names(snapshot: Snapshot) -> Iterator[Finding]:
+def _duplicate_name_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """Reports each name that several nodes have.
 
     Nodes that are down are ignored. They have their own finding, and are often the same host before it joined again."""
@@ -42,7 +42,7 @@ def _shared_names(snapshot: Snapshot) -> Iterator[Finding]:
             )
 
 
-def _former_names(snapshot: Snapshot, renamed: list[Node]) -> Iterator[Finding]:
+def _outdated_constraint_findings(snapshot: Snapshot, renamed: list[Node]) -> Iterator[Finding]:
     for service in sorted(snapshot.services, key=lambda each: each.spec.name):
         for text in () if service.removing else service.spec.task.placement.constraints:
             constraint = parse_constraint(text)

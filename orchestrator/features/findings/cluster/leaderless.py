@@ -16,7 +16,7 @@ from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.features.findings.finding import CRITICAL, WARNING, Answers, finding
-from orchestrator.features.findings.routes.proxies import unserved_routes
+from orchestrator.features.findings.routes.proxies import unserved_route_findings
 
 
 def missing_tasks(snapshot: Snapshot, answers: Answers) -> Iterator[types.Task]:
@@ -44,7 +44,7 @@ def leaderless_findings(snapshot: Snapshot, answers: Answers) -> Iterator[Findin
         if service.id in missing and not is_job(service.spec):
             found = counts.of(service)
             left = found.running - len(missing[service.id])
-            why = _reasons(snapshot, missing[service.id], answers)
+            why = _describe_missing_tasks(snapshot, missing[service.id], answers)
             yield finding(
                 "service",
                 service.spec.name,
@@ -54,10 +54,12 @@ def leaderless_findings(snapshot: Snapshot, answers: Answers) -> Iterator[Findin
                 severity=WARNING if left else CRITICAL,
             )
     if _has_no_proxy(snapshot, answers):
-        yield from unserved_routes(snapshot, "bring back the managers: after a reboot, a proxy needs a leader to start")
+        yield from unserved_route_findings(
+            snapshot, "bring back the managers: after a reboot, a proxy needs a leader to start"
+        )
 
 
-def _reasons(snapshot: Snapshot, missing: list[types.Task], answers: Answers) -> str:
+def _describe_missing_tasks(snapshot: Snapshot, missing: list[types.Task], answers: Answers) -> str:
     names = {task.node_id: snapshot.nodes.name_of(task.node_id) for task in missing}
     stopped = some_of(sorted(name for id_, name in names.items() if answers[id_] is not None))
     silent = some_of(sorted(name for id_, name in names.items() if answers[id_] is None))

@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import Image
 
 from orchestrator.core.identity.certificates import MAX_CERTIFICATES
 from orchestrator.core.images import catalog
-from orchestrator.core.images.garbage import Garbage, beyond_limits
+from orchestrator.core.images.garbage import Garbage, garbage_beyond_limits
 from orchestrator.core.images.publishing import MAX_IMAGES, MAX_NAMES
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
@@ -25,7 +25,7 @@ from orchestrator.features.findings.finding import NOTE, WARNING, finding
 from orchestrator.validation.capacity import MAX_LOGINS, MAX_PLUGINS, MAX_SOURCES
 from orchestrator.validation.trust import MAX_RULES
 
-NEAR = 0.8  # share of a limit
+NEAR_LIMIT_SHARE = 0.8  # share of a limit
 
 
 class LimitUsage(NamedTuple):
@@ -38,13 +38,13 @@ class LimitUsage(NamedTuple):
 
     @property
     def is_problem(self) -> bool:
-        return self.used >= self.limit or self.used - self.garbage >= self.limit * NEAR
+        return self.used >= self.limit or self.used - self.garbage >= self.limit * NEAR_LIMIT_SHARE
 
 
 def limit_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Reports the limits that are reached, or nearly so. `now` is the wall-clock time."""
-    for usage in chain(_image_usages(snapshot, now), _usages(snapshot, now)):
-        if usage.used >= usage.limit * NEAR:
+    for usage in chain(_image_usages(snapshot, now), _other_usages(snapshot, now)):
+        if usage.used >= usage.limit * NEAR_LIMIT_SHARE:
             state = "reached" if usage.used >= usage.limit else "nearly reached"
             problem = f"is {state}: there are {usage.used:,} {usage.what}, and {usage.limit:,} are allowed"
             if usage.garbage:
@@ -55,7 +55,7 @@ def limit_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 def _image_usages(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
     images = catalog.table(snapshot)
-    garbage = beyond_limits(snapshot, now) if delays_cleanup(snapshot.cluster) else Garbage([], [])
+    garbage = garbage_beyond_limits(snapshot, now) if delays_cleanup(snapshot.cluster) else Garbage([], [])
     advice = f"remove names with `{swarmctl('image rm NAME')}`; `{swarmctl('image ls --swarm')}` lists them"
     yield LimitUsage("images", "images of the swarm's own", len(images), MAX_IMAGES, advice, len(garbage.images))
     surplus = set(garbage.names)
@@ -66,11 +66,11 @@ def _image_usages(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
             "image-names", f"names of the image {image.id[7:19]}", len(image.names), MAX_NAMES, advice, going
         )
 
-    if crowded := [names_of(image) for image in images if len(image.names) >= MAX_NAMES * NEAR]:
+    if crowded := [names_of(image) for image in images if len(image.names) >= MAX_NAMES * NEAR_LIMIT_SHARE]:
         yield max(crowded, key=lambda usage: (usage.is_problem, usage.used))
 
 
-def _usages(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
+def _other_usages(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
     issued = snapshot.cluster.certificates if snapshot.cluster is not None else ()
     valid = sum(seconds_of(each.expires_at) > now for each in issued)
     advice = f"issue fewer or shorter-lived ones, and wait until others expire; `{swarmctl('swarm ca --rotate')}` ends them all"

@@ -11,14 +11,18 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.consensus import ConsensusStatus
-from orchestrator.core.queries.advice import reference, references
+from orchestrator.core.queries.advice import node_reference, node_references
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.members import why_needed
+from orchestrator.core.volumes.members import why_quorum_needs_volume
 from orchestrator.core.volumes.node_data import data_of_node
-from orchestrator.features.findings.cluster.addresses import if_moved, to_find_managers, to_regain_address
-from orchestrator.features.findings.cluster.silence import advice_for
+from orchestrator.features.findings.cluster.addresses import (
+    advice_for_changed_address,
+    advice_for_lost_address,
+    advice_for_moved_manager,
+)
+from orchestrator.features.findings.cluster.silence import advice_for_silence
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
 
 JOIN_GRACE_PERIOD = 60.0  # seconds that a new manager may need to join the others and become a voter
@@ -46,9 +50,9 @@ def manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iter
         problem = "The managers have just started, and do not know yet whether the nodes and services work"
         advice = "wait a few seconds for the nodes' reports, and look again"
         yield finding("swarm", "", "just-started", problem, advice)
-    yield from _lost(snapshot, observed, now)
-    yield from _without_vote(snapshot, consensus, now)
-    yield from _too_few(snapshot, consensus)
+    yield from _unreachable_manager_findings(snapshot, observed, now)
+    yield from _non_voter_findings(snapshot, consensus, now)
+    yield from _manager_count_findings(snapshot, consensus)
 
 
 def voters(consensus: ConsensusStatus) -> list[str]:
@@ -66,10 +70,10 @@ def has_expired(node: types.Node, now: float) -> bool:
     return 0 < seconds_of(node.description.certificate_expires_at) <= now
 
 
-def way_back(node: types.Node | None, now: float, silence: SilenceCause | None = None) -> str:
+def advice_for_unreachable_node(node: types.Node | None, now: float, silence: SilenceCause | None = None) -> str:
     """The advice for a node that does not answer."""
     if silence:
-        return advice_for(silence)
+        return advice_for_silence(silence)
     if node is not None and has_expired(node, now):
         return f"its certificate has expired: start swarmd there, and run `{swarmctl('swarm rejoin')}`"
     if node is not None and why_unfit(node):
@@ -77,15 +81,17 @@ def way_back(node: types.Node | None, now: float, silence: SilenceCause | None =
     return "start swarmd there"
 
 
-def to_give_up(snapshot: Snapshot, node_id: str) -> str:
+def advice_for_lost_host(snapshot: Snapshot, node_id: str) -> str:
     """The advice to replace or remove a node whose host is lost. It first names the volumes that would lose data."""
-    node, lost = references(snapshot, [node_id]), snapshot.nodes.get(node_id)
+    node, lost = node_references(snapshot, [node_id]), snapshot.nodes.get(node_id)
     found = [each for each in data_of_node(snapshot, lost) if each.must_leave] if lost is not None else []
     names = [each.name for each in found if each.services]
-    idle = [each.name for each in found if not each.services and each.is_sole]
+    idle = [each.name for each in found if not each.services and each.is_only_here]
     replace, remove = swarmctl("node replace {} HOST", node), swarmctl("node rm --force {}", node)
     commands = remove if idle else f"{replace}; or: {remove}"  # a replacement refuses until no such data is left
-    if need := next(filter(None, (why_needed(snapshot, volume_named(snapshot, name)) for name in names)), ""):
+    if need := next(
+        filter(None, (why_quorum_needs_volume(snapshot, volume_named(snapshot, name)) for name in names)), ""
+    ):
         return f"{need}. To give up the data that only that host has in {some_of(names + idle)}: {remove}"
     data = "the data that only that host has"
     if idle:
@@ -95,7 +101,7 @@ def to_give_up(snapshot: Snapshot, node_id: str) -> str:
     return f"give up {data}: {commands}" if idle else commands
 
 
-def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
+def _unreachable_manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
     consensus = observed.consensus
     count, lost = len(voters(consensus)), lost_managers(consensus)
     needed, left = count // 2 + 1, count - len(lost)
@@ -107,7 +113,7 @@ def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Findin
     for node_id in sorted(lost, key=snapshot.nodes.name_of):
         name, node = snapshot.nodes.name_of(node_id), snapshot.nodes.get(node_id)
         since, silence = observed.reached_at.get(node_id, 0.0), observed.silences.get(node_id)
-        if consensus.leader_id and node is not None and (remedy := to_regain_address(snapshot, node)):
+        if consensus.leader_id and node is not None and (remedy := advice_for_lost_address(snapshot, node)):
             advice = f"its host has lost its address: {remedy}"
         # If its agent responds, its host is up. Only a leader checks this.
         elif consensus.leader_id and node is not None and node.status.state == types.NODE_STATE_READY and not silence:
@@ -116,11 +122,11 @@ def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Findin
             else:
                 advice = "see on that host why it does not run: /var/lib/swarm/logs/manager.log"
         else:
-            final = to_give_up(snapshot, node_id) if left >= needed else _TO_RECOVER
-            moved = if_moved(snapshot, node) if node is not None and consensus.leader_id else ""
-            advice = f"{way_back(node, now, silence)}{moved}. If the host is lost: {final}"
+            final = advice_for_lost_host(snapshot, node_id) if left >= needed else _TO_RECOVER
+            moved = advice_for_changed_address(snapshot, node) if node is not None and consensus.leader_id else ""
+            advice = f"{advice_for_unreachable_node(node, now, silence)}{moved}. If the host is lost: {final}"
             if consensus.moved_to:
-                advice = f"{to_find_managers(snapshot, consensus.moved_to)}. Otherwise {advice}"
+                advice = f"{advice_for_moved_manager(snapshot, consensus.moved_to)}. Otherwise {advice}"
             if left < needed:
                 advice = f"{_MAY_BE_CUT_OFF}. If that has no leader either, {advice}"
             if not since and node is not None and node.status.state == types.NODE_STATE_DOWN:
@@ -136,7 +142,7 @@ def _lost(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Findin
         )
 
 
-def _without_vote(snapshot: Snapshot, consensus: ConsensusStatus, now: float) -> Iterator[Finding]:
+def _non_voter_findings(snapshot: Snapshot, consensus: ConsensusStatus, now: float) -> Iterator[Finding]:
     """Reports managers that have no vote yet. The note becomes a warning after JOIN_GRACE_PERIOD."""
     voting, members = set(voters(consensus)), {member.member.node_id for member in consensus.members}
     for node in sorted(snapshot.nodes, key=node_name):
@@ -144,7 +150,7 @@ def _without_vote(snapshot: Snapshot, consensus: ConsensusStatus, now: float) ->
             continue
         since = seconds_of(node.meta.updated_at)  # the promotion, or a later change
         what = "has no vote yet" if node.id in members else "has not joined the other managers yet"
-        demote = swarmctl("node demote {}", reference(snapshot, node))
+        demote = swarmctl("node demote {}", node_reference(snapshot, node))
         yield finding(
             "manager",
             node_name(node),
@@ -156,10 +162,10 @@ def _without_vote(snapshot: Snapshot, consensus: ConsensusStatus, now: float) ->
         )
 
 
-def _too_few(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding]:
+def _manager_count_findings(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding]:
     count, cluster = len(voters(consensus)), snapshot.cluster
     left_behind = [] if cluster is None else [each for each in cluster.revoked_nodes if each.epoch == cluster.epoch]
-    advice = _to_add_managers(2 if count == 1 else 1, workers=sum(map(_can_be_promoted, snapshot.nodes)))
+    advice = _advice_to_add_managers(2 if count == 1 else 1, workers=sum(map(_can_be_promoted, snapshot.nodes)))
     severity, since = NOTE, 0.0
     if count == 1 and len(left_behind) > 1:
         problem = "has had a single manager since it was recovered: if that host is lost, so is the swarm"
@@ -178,7 +184,7 @@ def _too_few(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding
     yield finding("manager", "", "few-managers", f"The swarm {problem}", advice, severity=severity, since=since)
 
 
-def _to_add_managers(missing: int, *, workers: int) -> str:
+def _advice_to_add_managers(missing: int, *, workers: int) -> str:
     """The commands that add the missing managers.
 
     A single manager needs two more. With only one more, the failure of either would stop the swarm."""

@@ -11,18 +11,22 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.controllers.losses import FLAP_WINDOW, FLAPS
-from orchestrator.core.queries.advice import reference, reported_advice
+from orchestrator.core.controllers.losses import FLAP_THRESHOLD, FLAP_WINDOW
+from orchestrator.core.queries.advice import node_reference, reported_advice
 from orchestrator.core.queries.lookup import name_of_task
-from orchestrator.core.queries.stopping_tasks import describe_deadline, stop_deadline, stopping_on
+from orchestrator.core.queries.stopping_tasks import describe_deadline, stop_deadline, stopping_tasks_on
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.history import EventHistory
-from orchestrator.core.store.states import holds_place, is_wanted
+from orchestrator.core.store.states import holds_node_resources, is_wanted
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.node_data import listed, only_on
-from orchestrator.features.findings.cluster.addresses import if_moved
-from orchestrator.features.findings.cluster.managers import lost_managers, to_give_up, way_back
-from orchestrator.features.findings.cluster.old_nodes import is_refused
+from orchestrator.core.volumes.node_data import data_only_on, describe_data
+from orchestrator.features.findings.cluster.addresses import advice_for_changed_address
+from orchestrator.features.findings.cluster.managers import (
+    advice_for_lost_host,
+    advice_for_unreachable_node,
+    lost_managers,
+)
+from orchestrator.features.findings.cluster.old_nodes import is_refused_as_too_old
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, Observed, OpenKind, finding
 
 CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first session
@@ -49,17 +53,21 @@ def node_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterato
     lost = lost_managers(observed.consensus)
     for node in sorted(snapshot.nodes, key=node_name):
         with observed.own_faults.guard(STEP, kinds.NODE, node.id):
-            if node.id not in lost and (state := node_state(snapshot, node, now, observed.silences.get(node.id))):
+            if node.id not in lost and (
+                state := node_state_finding(snapshot, node, now, observed.silences.get(node.id))
+            ):
                 yield state
-            yield from _of_node(snapshot, observed, node, now)
+            yield from _host_and_availability_findings(snapshot, observed, node, now)
 
 
-def _of_node(snapshot: Snapshot, observed: Observed, node: types.Node, now: float) -> Iterator[Finding]:
-    yield from _host_problems(snapshot, node, observed.problems.get(node.id, ()))
+def _host_and_availability_findings(
+    snapshot: Snapshot, observed: Observed, node: types.Node, now: float
+) -> Iterator[Finding]:
+    yield from _host_problem_findings(snapshot, node, observed.problems.get(node.id, ()))
     if node.status.state == types.NODE_STATE_READY:
-        yield from _port_conflicts(node)
-        if observed.losses.get(node.id, 0) >= FLAPS and node.spec.availability != types.AVAILABILITY_DRAIN:
-            drain = swarmctl("node update --availability drain {}", reference(snapshot, node))
+        yield from _port_conflict_findings(node)
+        if observed.losses.get(node.id, 0) >= FLAP_THRESHOLD and node.spec.availability != types.AVAILABILITY_DRAIN:
+            drain = swarmctl("node update --availability drain {}", node_reference(snapshot, node))
             yield finding(
                 "node",
                 node_name(node),
@@ -68,38 +76,40 @@ def _of_node(snapshot: Snapshot, observed: Observed, node: types.Node, now: floa
                 f"look at its host and network, or drain it: {drain}",
             )
     if node.spec.availability == types.AVAILABILITY_DRAIN:
-        yield _drained(snapshot, node, now)
+        yield _drained_finding(snapshot, node, now)
     elif node.spec.availability == types.AVAILABILITY_PAUSE:
         problem = "is paused and gets no new tasks"
-        yield finding("node", node_name(node), "paused", problem, _to_activate(snapshot, node), severity=NOTE)
+        yield finding("node", node_name(node), "paused", problem, _activate_command(snapshot, node), severity=NOTE)
 
 
-def _drained(snapshot: Snapshot, node: types.Node, now: float) -> Finding:
+def _drained_finding(snapshot: Snapshot, node: types.Node, now: float) -> Finding:
     """The note for a drained node. It names the remaining tasks, because the operator may soon switch the host off."""
-    facts, problem, advice = [], "is drained and gets no tasks", _to_activate(snapshot, node)
+    facts, problem, advice = [], "is drained and gets no tasks", _activate_command(snapshot, node)
     tasks = () if node.status.state == types.NODE_STATE_DOWN else snapshot.tasks.on_node(node.id)
-    if running := sorted(name_of_task(task) for task in tasks if holds_place(task) and is_wanted(task)):
+    if running := sorted(name_of_task(task) for task in tasks if holds_node_resources(task) and is_wanted(task)):
         facts.append(f"runs {some_of(running)}")
-    if stopping := stopping_on(snapshot, node.id):
+    if stopping := stopping_tasks_on(snapshot, node.id):
         last = max(stopping, key=lambda task: stop_deadline(snapshot, task))
         names = some_of([name_of_task(task) for task in stopping])
         facts.append(f"waits for {names} to stop ({describe_deadline(snapshot, last, now)})")
     if facts:
         problem = f"is drained, but still {' and '.join(facts)}"
-        wait = swarmctl("node drain {}", reference(snapshot, node))
+        wait = swarmctl("node drain {}", node_reference(snapshot, node))
         advice = f"before you switch it off, wait with `{wait}`. To end the drain: {advice}"
     return finding("node", node_name(node), "drained", problem, advice, severity=NOTE)
 
 
-def _to_activate(snapshot: Snapshot, node: types.Node) -> str:
-    return swarmctl("node update --availability active {}", reference(snapshot, node))
+def _activate_command(snapshot: Snapshot, node: types.Node) -> str:
+    return swarmctl("node update --availability active {}", node_reference(snapshot, node))
 
 
-def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: SilenceCause | None = None) -> Finding | None:
+def node_state_finding(
+    snapshot: Snapshot, node: types.Node, now: float, silence: SilenceCause | None = None
+) -> Finding | None:
     """The finding for a node that is down, has left, has not connected yet, or is cloned. None for other nodes."""
     name, message = node_name(node), node.status.message
     severity, since = WARNING, seconds_of(node.status.since)
-    if is_out_of_service(node) or is_refused(node):  # `fitness` and `old_nodes` have their findings
+    if is_out_of_service(node) or is_refused_as_too_old(node):  # `fitness` and `old_nodes` have their findings
         return None
     kind: Kind
     match node.status.state:
@@ -107,16 +117,16 @@ def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: Silenc
             if not message:
                 return None
             kind, problem = "cloned", f"reports: {message}"
-            advice = swarmctl("node inspect --pretty {}", reference(snapshot, node))
+            advice = swarmctl("node inspect --pretty {}", node_reference(snapshot, node))
         case types.NODE_STATE_DOWN if has_left(node):
             kind, problem, advice, severity = "left", "left the swarm", swarmctl("node rm {}", node.id), NOTE
-            if sole := only_on(snapshot, node):
-                problem += f", and only its host has {listed(sole)}"
+            if sole := data_only_on(snapshot, node):
+                problem += f", and only its host has {describe_data(sole)}"
                 advice = f"let that host join again. Or give up that data: {swarmctl('node rm --force {}', node.id)}"
         case types.NODE_STATE_DOWN:
             kind, problem = "down", f"is down: {message}" if message else "is down"
-            advice = way_back(node, now, silence) + if_moved(snapshot, node)
-            advice += f". If the host is lost: {to_give_up(snapshot, node.id)}"
+            advice = advice_for_unreachable_node(node, now, silence) + advice_for_changed_address(snapshot, node)
+            advice += f". If the host is lost: {advice_for_lost_host(snapshot, node.id)}"
         case _:
             since = seconds_of(node.meta.created_at)
             kind, problem, advice = "unconnected", "has not connected yet", "check that swarmd runs there"
@@ -124,7 +134,9 @@ def node_state(snapshot: Snapshot, node: types.Node, now: float, silence: Silenc
     return finding("node", name, kind, problem, advice, severity=severity, since=since)
 
 
-def _host_problems(snapshot: Snapshot, node: types.Node, observed: Sequence[types.HostProblem]) -> Iterator[Finding]:
+def _host_problem_findings(
+    snapshot: Snapshot, node: types.Node, observed: Sequence[types.HostProblem]
+) -> Iterator[Finding]:
     is_current = node.status.state == types.NODE_STATE_READY or has_only_lost_tunnels(node)
     reported = node.description.problems if is_current else ()
     known = {problem.kind for problem in observed}
@@ -141,7 +153,7 @@ def _host_problems(snapshot: Snapshot, node: types.Node, observed: Sequence[type
         )
 
 
-def _port_conflicts(node: types.Node) -> Iterator[Finding]:
+def _port_conflict_findings(node: types.Node) -> Iterator[Finding]:
     for conflict in node.description.port_conflicts:
         yield finding(
             "node",

@@ -15,14 +15,14 @@ from orchestrator.features.findings.cluster.managers import has_expired
 from orchestrator.features.findings.finding import finding
 
 
-def is_refused(node: Node) -> bool:
+def is_refused_as_too_old(node: Node) -> bool:
     """Whether the node is not ready, and its version is too old for the managers to accept. Its host may also be
     off."""
     return is_too_old(node.description) and node.status.state != NODE_STATE_READY and not has_left(node)
 
 
 def old_node_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
-    for node in sorted(filter(is_refused, snapshot.nodes), key=node_name):
+    for node in sorted(filter(is_refused_as_too_old, snapshot.nodes), key=node_name):
         problem = (
             f"is down, and its version {node.description.engine_version} is too old for this swarm: "
             "it gets no tasks until it is upgraded"

@@ -16,12 +16,12 @@ def address_to_examine(node: Node) -> str:
     return join_address(node.description.address, node.description.agent_port or AGENT_PORT)
 
 
-def is_unheard(node: Node) -> bool:
+def is_down_without_known_cause(node: Node) -> bool:
     """Whether the node is down for an unknown reason.
 
     This includes a node that was shut down, because its host may have booted with a wrong date."""
     return node.status.state == NODE_STATE_DOWN and not is_out_of_service(node)
 
 
-def advice_for(silence: SilenceCause) -> str:
+def advice_for_silence(silence: SilenceCause) -> str:
     return ": ".join(silence.explained("that host", "this manager"))

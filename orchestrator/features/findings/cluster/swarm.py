@@ -16,25 +16,25 @@ from orchestrator.core.identity import rotation
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Observed, OpenKind, finding
-from orchestrator.features.findings.network.subnets import to_replace
+from orchestrator.features.findings.network.subnets import advice_to_replace_network
 
 DAY = 86400.0
 EXPIRES_SOON = 14 * DAY
 CA_EXPIRES_SOON = 90 * DAY  # all nodes need new certificates then
 CROWDED = 0.9  # share of a network's addresses in use
 SMALL_POOLS = 10  # networks
-NAMED = 3  # nodes of one version that are named
+MAX_NAMED = 3  # nodes of one version that are named
 _UPGRADE = swarmctl("swarm upgrade")
 
 
 def swarm_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
     if snapshot.cluster is not None:
-        yield from _authority(snapshot, snapshot.cluster, now)
-        yield from _certificates(snapshot.cluster, now)
-        yield from _pools(snapshot, snapshot.cluster.spec)
-        yield from _upgrade(snapshot.cluster)
-    yield from _networks(snapshot)
-    yield from _versions(snapshot)
+        yield from _ca_findings(snapshot, snapshot.cluster, now)
+        yield from _expiring_certificate_findings(snapshot.cluster, now)
+        yield from _address_pool_findings(snapshot, snapshot.cluster.spec)
+        yield from _upgrade_findings(snapshot.cluster)
+    yield from _crowded_network_findings(snapshot)
+    yield from _mixed_version_findings(snapshot)
     for team, why in sorted(observed.undelivered.items()):
         command = swarmctl("swarm notify --team {}", team or None)
         problem = f"{'gets no notifications' if team else 'Notifications do not arrive'}: {why}"
@@ -42,7 +42,7 @@ def swarm_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterat
         yield finding("team" if team else "swarm", team, "notifications", problem, advice)
 
 
-def _authority(snapshot: Snapshot, cluster: types.Cluster, now: float) -> Iterator[Finding]:
+def _ca_findings(snapshot: Snapshot, cluster: types.Cluster, now: float) -> Iterator[Finding]:
     left = CA_EXPIRES_SOON
     if cluster.ca.certificate_pem:
         left = expiry(cluster.ca.certificate_pem) - now
@@ -51,7 +51,7 @@ def _authority(snapshot: Snapshot, cluster: types.Cluster, now: float) -> Iterat
             "certificate",
             "",
             "ca-expiring",
-            f"The certificate of the swarm's CA {_expires(left)}",
+            f"The certificate of the swarm's CA {_describe_expiry(left)}",
             swarmctl("swarm ca --rotate"),
             severity=CRITICAL if left < EXPIRES_SOON else WARNING,
         )
@@ -67,7 +67,7 @@ def _authority(snapshot: Snapshot, cluster: types.Cluster, now: float) -> Iterat
         )
 
 
-def _certificates(cluster: types.Cluster, now: float) -> Iterator[Finding]:
+def _expiring_certificate_findings(cluster: types.Cluster, now: float) -> Iterator[Finding]:
     newest: dict[tuple[str, str], types.IssuedCertificate] = {}
     for certificate in cluster.certificates:
         key = certificate.name, certificate.role
@@ -83,7 +83,7 @@ def _certificates(cluster: types.Cluster, now: float) -> Iterator[Finding]:
                 "certificate",
                 name,
                 OpenKind(f"{role}-expiring"),
-                f"({role}) {_expires(left)}",
+                f"({role}) {_describe_expiry(left)}",
                 swarmctl(
                     "cert issue --role {} --address {} --output DIRECTORY {}",
                     role,
@@ -93,11 +93,11 @@ def _certificates(cluster: types.Cluster, now: float) -> Iterator[Finding]:
             )
 
 
-def _expires(left: float) -> str:
+def _describe_expiry(left: float) -> str:
     return f"expires in {left / DAY:.0f} days" if left > 0 else "has expired"
 
 
-def _pools(snapshot: Snapshot, spec: types.ClusterSpec) -> Iterator[Finding]:
+def _address_pool_findings(snapshot: Snapshot, spec: types.ClusterSpec) -> Iterator[Finding]:
     length = spec.subnet_prefix_length or DEFAULT_PREFIX_LENGTH
     pools = [ipaddress.IPv4Network(pool, strict=False) for pool in spec.address_pools or DEFAULT_POOLS]
     room = sum(1 << max(0, length - pool.prefixlen) for pool in pools)
@@ -113,7 +113,7 @@ def _pools(snapshot: Snapshot, spec: types.ClusterSpec) -> Iterator[Finding]:
         )
 
 
-def _networks(snapshot: Snapshot) -> Iterator[Finding]:
+def _crowded_network_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for network in sorted(snapshot.networks, key=lambda network: network.spec.name):
         if not network.subnet:
             continue
@@ -126,11 +126,11 @@ def _networks(snapshot: Snapshot) -> Iterator[Finding]:
                 network.spec.name,
                 "crowded",
                 f"has few free addresses: {used} of {room} in {network.subnet} are in use",
-                to_replace(snapshot, network, larger=True),
+                advice_to_replace_network(snapshot, network, larger=True),
             )
 
 
-def _upgrade(cluster: types.Cluster) -> Iterator[Finding]:
+def _upgrade_findings(cluster: types.Cluster) -> Iterator[Finding]:
     labels = cluster.spec.labels
     if HEARTBEAT_LABEL in labels:
         yield finding(
@@ -152,7 +152,7 @@ def _upgrade(cluster: types.Cluster) -> Iterator[Finding]:
         )
 
 
-def _versions(snapshot: Snapshot) -> Iterator[Finding]:
+def _mixed_version_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """Reports nodes with different versions. It is only a note, because this is normal during an upgrade."""
     is_unfinished = snapshot.cluster is not None and UPGRADE_LABEL in snapshot.cluster.spec.labels
     hosts: dict[str, list[str]] = {}
@@ -161,7 +161,7 @@ def _versions(snapshot: Snapshot) -> Iterator[Finding]:
             hosts.setdefault(node.description.engine_version, []).append(node_name(node))
     if len(hosts) > 1:
         parts = [
-            f"{version} on {', '.join(names) if len(names) <= NAMED else f'{len(names)} nodes'}"
+            f"{version} on {', '.join(names) if len(names) <= MAX_NAMED else f'{len(names)} nodes'}"
             for version, names in sorted(hosts.items())
         ]
         yield finding(

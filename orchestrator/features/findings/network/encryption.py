@@ -31,15 +31,15 @@ def encryption_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     cluster = snapshot.cluster
     if cluster is None:
         return
-    ready = _ready(snapshot)
+    ready = _ready_nodes(snapshot)
     if not cluster.spec.encryption.enabled and len(snapshot.nodes) > 1:
-        yield from _ipv6(ready)
+        yield from _unencrypted_ipv6_findings(ready)
     if cluster.HasField("mesh"):
-        yield from filter(None, (inability(snapshot, node) for node in ready))
-        yield from _stuck(snapshot, cluster.mesh, now)
-        yield from _relay(ready, cluster.mesh)
-        yield from _userspace(ready)
-        yield from _plain_ingress(snapshot)
+        yield from filter(None, (cannot_encrypt_finding(snapshot, node) for node in ready))
+        yield from _stuck_rotation_findings(snapshot, cluster.mesh, now)
+        yield from _missing_relay_findings(ready, cluster.mesh)
+        yield from _wireguard_go_findings(ready)
+        yield from _unencrypted_ingress_findings(snapshot)
 
 
 def mesh_progress(snapshot: Snapshot) -> MeshProgress | None:
@@ -49,11 +49,11 @@ def mesh_progress(snapshot: Snapshot) -> MeshProgress | None:
     if snapshot.cluster is None or not snapshot.cluster.HasField("mesh"):
         return None
     awaited = awaited_nodes(snapshot.cluster.mesh, snapshot.nodes)
-    unable = (node for node in _ready(snapshot) if cannot_encrypt(node))
-    return MeshProgress(waiting_for=_names(awaited), unable=_names(unable))
+    unable = (node for node in _ready_nodes(snapshot) if cannot_encrypt(node))
+    return MeshProgress(waiting_for=_sorted_names(awaited), unable=_sorted_names(unable))
 
 
-def inability(snapshot: Snapshot, node: types.Node) -> Finding | None:
+def cannot_encrypt_finding(snapshot: Snapshot, node: types.Node) -> Finding | None:
     """The finding for a node that cannot create its WireGuard keys. None if the node reports no error."""
     if not node.description.mesh.error:
         return None
@@ -66,17 +66,17 @@ def inability(snapshot: Snapshot, node: types.Node) -> Finding | None:
     return finding("node", node_name(node), "cannot-encrypt", problem, advice or "see the log of swarmd there")
 
 
-def _ipv6(ready: Iterable[types.Node]) -> Iterator[Finding]:
-    if names := _listed(filter(has_ipv6_tunnel, ready)):
+def _unencrypted_ipv6_findings(ready: Iterable[types.Node]) -> Iterator[Finding]:
+    if names := _join_node_names(filter(has_ipv6_tunnel, ready)):
         problem = f"Nodes with an IPv6 address cannot use overlay networks that are not encrypted: {names}"
         yield finding("swarm", "", "ipv6-unencrypted", problem, _ENCRYPT)
 
 
-def _stuck(snapshot: Snapshot, mesh: types.Mesh, now: float) -> Iterator[Finding]:
+def _stuck_rotation_findings(snapshot: Snapshot, mesh: types.Mesh, now: float) -> Iterator[Finding]:
     since = seconds_of(mesh.stepped_at)
     if phase_of(mesh.step) is MeshPhase.STEADY or now - since < STEP_TIMEOUT:
         return
-    if names := _listed(awaited_nodes(mesh, snapshot.nodes)):
+    if names := _join_node_names(awaited_nodes(mesh, snapshot.nodes)):
         problem = f"The rotation of the encryption keys waits for {names}"
         advice = "see the log of swarmd there"
         if phase_of(mesh.step) is MeshPhase.LEARN:  # nodes wait for handshakes with the next keys
@@ -88,21 +88,23 @@ def _stuck(snapshot: Snapshot, mesh: types.Mesh, now: float) -> Iterator[Finding
         yield finding("swarm", "", "key-rotation", problem, advice, since=since)
 
 
-def _relay(ready: list[types.Node], mesh: types.Mesh) -> Iterator[Finding]:
+def _missing_relay_findings(ready: list[types.Node], mesh: types.Mesh) -> Iterator[Finding]:
     behind = [node for node in ready if node.behind_nat]
     if len(behind) > 1 and not any(node.id == mesh.relay_id and node.description.mesh.peer.keys for node in ready):
-        problem = f"Nodes behind NAT have no relay, so they may not reach each other: {_listed(behind)}"
+        problem = f"Nodes behind NAT have no relay, so they may not reach each other: {_join_node_names(behind)}"
         yield finding("swarm", "", "no-relay", problem, "start a node that can encrypt and is not behind NAT")
 
 
-def _userspace(ready: Iterable[types.Node]) -> Iterator[Finding]:
+def _wireguard_go_findings(ready: Iterable[types.Node]) -> Iterator[Finding]:
     """Reports the nodes that use wireguard-go. It is only a note, because everything works."""
-    if names := _listed(node for node in ready if node.description.mesh.userspace and not node.description.mesh.error):
+    if names := _join_node_names(
+        node for node in ready if node.description.mesh.userspace and not node.description.mesh.error
+    ):
         problem = f"Encryption is slow on {names}: the kernel lacks WireGuard, so wireguard-go is in use"
         yield finding("swarm", "", "wireguard-go", problem, "use a kernel with the module wireguard", severity=NOTE)
 
 
-def _plain_ingress(snapshot: Snapshot) -> Iterator[Finding]:
+def _unencrypted_ingress_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """Reports services of encrypted networks whose ingress traffic is not encrypted.
 
     It is only a note, because their clients may use TLS."""
@@ -118,13 +120,13 @@ def _plain_ingress(snapshot: Snapshot) -> Iterator[Finding]:
         yield finding("swarm", "", "plain-ingress", problem, _ENCRYPT, severity=NOTE)
 
 
-def _ready(snapshot: Snapshot) -> list[types.Node]:
+def _ready_nodes(snapshot: Snapshot) -> list[types.Node]:
     return sorted((node for node in snapshot.nodes if node.status.state == types.NODE_STATE_READY), key=node_name)
 
 
-def _names(nodes: Iterable[types.Node]) -> list[str]:
+def _sorted_names(nodes: Iterable[types.Node]) -> list[str]:
     return sorted(map(node_name, nodes))
 
 
-def _listed(nodes: Iterable[types.Node]) -> str:
-    return some_of(_names(nodes), MAX_NAMED)
+def _join_node_names(nodes: Iterable[types.Node]) -> str:
+    return some_of(_sorted_names(nodes), MAX_NAMED)

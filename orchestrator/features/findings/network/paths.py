@@ -125,7 +125,11 @@ def _mesh_findings(snapshot: Snapshot, use: str, paths: Iterable[Path]) -> Itera
     problem, advice = _MESH_FINDINGS[use]
     for blamed, names in sorted(others.items()):
         yield finding(
-            "node", snapshot.nodes.name_of(blamed), OpenKind(f"closed-{use}"), problem.format(_listed(names)), advice
+            "node",
+            snapshot.nodes.name_of(blamed),
+            OpenKind(f"closed-{use}"),
+            problem.format(_join_sorted(names)),
+            advice,
         )
 
 
@@ -143,18 +147,19 @@ def _port_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Find
         addresses = {path.address(snapshot) + ("/udp" if use in (TUNNEL, MTU) else ""): path.target for path in paths}
         if outgoing:
             targets = [f"{snapshot.nodes.name_of(id_)} at {address}" for address, id_ in addresses.items()]
-            problem = f"cannot reach {_listed(targets)}"
+            problem = f"cannot reach {_join_sorted(targets)}"
         else:
-            problem = f"cannot be reached at {_listed(addresses)} from {_listed(map(snapshot.nodes.name_of, senders))}"
+            sender_names = map(snapshot.nodes.name_of, senders)
+            problem = f"cannot be reached at {_join_sorted(addresses)} from {_join_sorted(sender_names)}"
         ports = sorted({path.port for path in paths})
         yield finding(
             "node",
             node_name(snapshot.nodes[blamed]),
             OpenKind(f"{'blocked' if outgoing else 'closed'}-{use}-{min(ports)}"),
-            f"{problem} ({_listed({closed[path] for path in paths})})",
+            f"{problem} ({_join_sorted({closed[path] for path in paths})})",
             _ADVICE[use].format(", ".join(map(str, ports))),
         )
 
 
-def _listed(words: Iterable[str]) -> str:
+def _join_sorted(words: Iterable[str]) -> str:
     return some_of(sorted(words), MAX_NAMED)

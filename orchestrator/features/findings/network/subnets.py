@@ -26,10 +26,14 @@ def subnet_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for network in sorted(snapshot.networks, key=lambda one: one.spec.name):
         # Hosts have no route to an internal network.
         if network.subnet and not network.spec.internal and ranges.overlap(subnet := IPv4Network(network.subnet)):
-            yield _overlap(snapshot, network, {one: nodes for one, nodes in of_hosts.items() if one.overlaps(subnet)})
+            yield _overlap_finding(
+                snapshot, network, {one: nodes for one, nodes in of_hosts.items() if one.overlaps(subnet)}
+            )
 
 
-def _overlap(snapshot: Snapshot, network: types.Network, hidden: Mapping[IPv4Network, list[types.Node]]) -> Finding:
+def _overlap_finding(
+    snapshot: Snapshot, network: types.Network, hidden: Mapping[IPv4Network, list[types.Node]]
+) -> Finding:
     names = {node.id: node_name(node) for nodes in hidden.values() for node in nodes}
     is_chosen = bool(network.spec.subnet or (snapshot.cluster and snapshot.cluster.spec.address_pools))
     is_harmless = is_chosen and all(map(is_summary, hidden))
@@ -40,11 +44,11 @@ def _overlap(snapshot: Snapshot, network: types.Network, hidden: Mapping[IPv4Net
         f"from {some_of(sorted(names.values()))}"
     )
     severity = NOTE if is_harmless else WARNING
-    advice = to_replace(snapshot, network, larger=False)
+    advice = advice_to_replace_network(snapshot, network, larger=False)
     return finding("network", network.spec.name, "hides-host-network", problem, advice, severity=severity)
 
 
-def to_replace(snapshot: Snapshot, network: types.Network, *, larger: bool) -> str:
+def advice_to_replace_network(snapshot: Snapshot, network: types.Network, *, larger: bool) -> str:
     """The advice to replace a network, because its subnet cannot be changed.
 
     The new network needs a larger subnet if `larger` is set, and otherwise any free subnet."""

@@ -11,10 +11,10 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node
 
-from orchestrator.core.queries.advice import references
-from orchestrator.core.queries.floating import exclusion_of
+from orchestrator.core.queries.advice import node_references
+from orchestrator.core.queries.floating import why_not_candidate
 from orchestrator.core.queries.proxies import proxy_nodes
-from orchestrator.core.queries.routes import all_routed
+from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
@@ -30,14 +30,14 @@ def floating_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if cluster is None or not cluster.spec.proxy.addresses or is_on_standby(cluster):
         return
     addresses = cluster.spec.proxy.addresses
-    if not all_routed(snapshot):
+    if not services_with_routes(snapshot):
         problem = f"no node holds {some_of(addresses)}: proxies run only while the swarm has a route"
         advice = "give a service a domain: " + swarmctl("service update --domain-add DOMAIN SERVICE")
         yield finding("swarm", "", UNHELD, problem, advice, severity=WARNING if snapshot.services else NOTE)
         return
     proxies = proxy_nodes(snapshot)
     for node in sorted(proxies, key=node_name):
-        if reason := exclusion_of(node):
+        if reason := why_not_candidate(node):
             implied = (
                 () if cluster.spec.proxy.constraints else DEFAULT_CONSTRAINTS
             )  # the first constraint replaces them
@@ -70,6 +70,6 @@ def _holder_findings(snapshot: Snapshot, addresses: str, holders: Sequence[Node]
         advice = "only a node with a healthy proxy and keepalived can; see the problems of the proxy nodes"
         yield finding("swarm", "", UNHELD, f"no node holds {addresses}", advice, severity=CRITICAL)
     elif not alive:
-        names = references(snapshot, (node.id for node in holders))
+        names = node_references(snapshot, (node.id for node in holders))
         problem = f"no node is known to hold {addresses}: {names} held it last, and is down"
         yield finding("swarm", "", UNHELD, problem, f"bring back {names}; if only its swarmd is down, it still serves")

@@ -19,9 +19,9 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Cluster
 
-from orchestrator.core.queries.advice import reference, references
+from orchestrator.core.queries.advice import node_reference, node_references
 from orchestrator.core.queries.proxies import has_possible_impostor, proxy_nodes
-from orchestrator.core.queries.routes import all_routed, closed_logins
+from orchestrator.core.queries.routes import closed_login_message, services_with_routes
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import CRITICAL, NOTE, Observed, finding
@@ -29,20 +29,20 @@ from orchestrator.features.https.records import dns_names
 
 
 def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    if not all_routed(snapshot):
+    if not services_with_routes(snapshot):
         return
-    missing = list(missing_proxies(snapshot))
+    missing = list(missing_proxy_findings(snapshot))
     yield from missing
     alive = [node for node in proxy_nodes(snapshot) if node.status.state != NODE_STATE_DOWN]
     if missing or (alive and all(map(cannot_run_proxy, alive))):
-        yield from unserved_routes(snapshot, "")  # the finding about the nodes has the advice
+        yield from unserved_route_findings(snapshot, "")  # the finding about the nodes has the advice
     yield from _login_findings(snapshot)
     if snapshot.cluster is not None:
-        yield from _forgeable(snapshot, snapshot.cluster)
-        yield from _changed_names(snapshot, snapshot.cluster)
+        yield from _forgeable_constraint_findings(snapshot, snapshot.cluster)
+        yield from _ambiguous_host_name_findings(snapshot, snapshot.cluster)
 
 
-def _forgeable(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
+def _forgeable_constraint_findings(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
     """Yields a note if a worker could make itself a proxy, because the constraints use only what nodes report."""
     if has_possible_impostor(snapshot, cluster):
         forgeable = forgeable_constraints(cluster)
@@ -53,7 +53,7 @@ def _forgeable(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
         yield finding("swarm", "", "proxy-constraint", problem, advice, severity=NOTE)
 
 
-def _changed_names(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
+def _ambiguous_host_name_findings(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
     """Yields a note for each proxy constraint on a host name that now belongs to another node, or to several.
 
     The advice asks the user to choose the node by its id."""
@@ -64,18 +64,19 @@ def _changed_names(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
         chosen, bearers = sorted(named.node_ids), sorted(node.id for node in snapshot.nodes if constraint.allows(node))
         if chosen != bearers or len(chosen) > 1:
             problem = (
-                f"The proxy constraint {text} selects {_nodes(chosen)}, and that name belongs to {_nodes(bearers)}"
+                f"The proxy constraint {text} selects {_describe_nodes(chosen)}, "
+                f"and that name belongs to {_describe_nodes(bearers)}"
             )
             by_id = swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint node.id==ID", text)
             advice = f"any host can take a name, so choose the proxy by its id: {by_id}"
             yield finding("swarm", "", "proxy-constraint", problem, advice, severity=NOTE)
 
 
-def _nodes(ids: list[str]) -> str:
+def _describe_nodes(ids: list[str]) -> str:
     return f"{'nodes' if len(ids) > 1 else 'node'} {some_of(ids)}" if ids else "no node"
 
 
-def record_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
+def dns_record_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
     """Reports DNS records of `--proxy-dns` that are outdated, and proxy nodes without a public address."""
     names = dns_names(snapshot)
     for name in names:
@@ -86,32 +87,32 @@ def record_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]
         return
     for node in sorted(proxy_nodes(snapshot), key=node_name):
         if not public_addresses(node):
-            advice = swarmctl("node update --label-add {}=IP {}", ADDRESS_LABEL, reference(snapshot, node))
+            advice = swarmctl("node update --label-add {}=IP {}", ADDRESS_LABEL, node_reference(snapshot, node))
             yield finding("node", node_name(node), "proxy-dns", "has no known public address for DNS", advice)
 
 
 def _login_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for service in snapshot.services.routed():
-        if not service.stopped and (problem := closed_logins(snapshot, service.spec)):
+        if not service.stopped and (problem := closed_login_message(snapshot, service.spec)):
             yield finding("service", service.spec.name, "no-console", problem, ENABLE)
 
 
-def unserved_routes(snapshot: Snapshot, advice: str) -> Iterator[Finding]:
+def unserved_route_findings(snapshot: Snapshot, advice: str) -> Iterator[Finding]:
     """Reports each service with routes as unreachable. Call this if no proxy runs."""
-    for service in sorted(all_routed(snapshot), key=lambda service: service.spec.name):
+    for service in sorted(services_with_routes(snapshot), key=lambda service: service.spec.name):
         if not service.stopped and not service.removing:
             domains = some_of(sorted({route.domain for route in service.spec.routes}))
             problem = f"is not reachable at {domains}: no proxy is known to run"
             yield finding("service", service.spec.name, "unreachable", problem, advice, severity=CRITICAL)
 
 
-def to_choose_proxies(snapshot: Snapshot) -> str:
+def command_to_choose_proxies(snapshot: Snapshot) -> str:
     """The command that replaces the proxies' constraints. An additional constraint could only select fewer nodes."""
     constraints = (snapshot.cluster or Cluster()).spec.proxy.constraints
     return swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint CONSTRAINT", constraints)
 
 
-def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:
+def missing_proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """Yields a finding if no node meets the proxies' constraints, or if all that do are down."""
     if snapshot.cluster is None:
         return
@@ -120,10 +121,10 @@ def missing_proxies(snapshot: Snapshot) -> Iterator[Finding]:
     # After an election, nodes are neither ready nor down for a moment.
     if any(node.status.state != NODE_STATE_DOWN for node in selected):
         return
-    others = f"choose other nodes: {to_choose_proxies(snapshot)}"
+    others = f"choose other nodes: {command_to_choose_proxies(snapshot)}"
     if selected:
         reason = "all proxy nodes are down"
-        advice = f"bring back {references(snapshot, (node.id for node in selected))}, or {others}"
+        advice = f"bring back {node_references(snapshot, (node.id for node in selected))}, or {others}"
     else:
         reason = f"no node meets {' and '.join(proxy.constraints or DEFAULT_CONSTRAINTS)}"
         can_label = any(parse_constraint(text).key.startswith("node.labels.") for text in proxy.constraints)

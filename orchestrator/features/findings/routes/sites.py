@@ -9,7 +9,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, OpenKind, finding
 from orchestrator.features.https.state import EXPIRED, EXPIRING, CertificateState, certificate_states
 
-NAMED = 5  # domains with one kind of problem; one finding counts the others
+MAX_NAMED = 5  # domains with one kind of problem; one finding counts the others
 GRACE = 30.0  # seconds for which a problem is only a note, because the first proxy may still be starting
 URGENT = 3 * 86400.0  # seconds before the expiry
 
@@ -20,7 +20,7 @@ def site_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         if state.kind:
             by_kind.setdefault(state.kind, []).append(state)
     for kind, states in by_kind.items():
-        for state in states[:NAMED]:
+        for state in states[:MAX_NAMED]:
             severity = _severity(state, now)
             yield finding(
                 "certificate",
@@ -31,7 +31,7 @@ def site_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
                 severity=severity,
                 since=state.since,
             )
-        if others := states[NAMED:]:
+        if others := states[MAX_NAMED:]:
             problem = f"{len(others)} more certificates have a problem of the kind {kind}"
             yield finding(
                 "certificate", "", OpenKind(kind), problem, swarmctl("route ls"), severity=_severity(others[0], now)

@@ -34,7 +34,7 @@ def has_errors(traffic: Traffic) -> bool:
     return any(each.closed or any(map(errors, each.routes.values())) for each in traffic.services.values())
 
 
-def newest_sufficient(minute: Traffic, short: Traffic) -> Traffic:
+def choose_traffic_windows(minute: Traffic, short: Traffic) -> Traffic:
     """Returns each service's traffic in the short window, or in the last minute if the window has too few requests."""
     busy = {
         id_: each
@@ -54,17 +54,17 @@ def failing_services(
     for service in snapshot.services.routed():
         if service.id not in traffic.services and service.id not in before:
             continue
-        tasks = list(filter(is_serving, snapshot.heard_tasks(service.id)))
+        tasks = list(filter(is_serving, snapshot.tasks_except_on_silent_nodes(service.id)))
         known = before.get(service.id)
         if known is not None and not any(task.revision_id in known.requests.blamed for task in tasks):
             known = None
-        seen, newest = (_requests(tasks, each.services.get(service.id), now) for each in (traffic, recent))
-        if (failing := _judged(known, seen, now, still_fails=bool(newest.failed))) is not None:
+        seen, newest = (_count_requests(tasks, each.services.get(service.id), now) for each in (traffic, recent))
+        if (failing := _next_failing_state(known, seen, now, still_fails=bool(newest.failed))) is not None:
             found[service.id] = failing
     return found
 
 
-def _requests(tasks: Sequence[Task], counted: ServiceTraffic | None, now: float) -> Requests:
+def _count_requests(tasks: Sequence[Task], counted: ServiceTraffic | None, now: float) -> Requests:
     """Sums up the requests of the revisions that these serving tasks run."""
     counted, revisions = counted or ServiceTraffic(), {task.revision_id for task in tasks}
     answers = {id_: counted.revisions[id_] for id_ in revisions if id_ in counted.revisions}
@@ -78,7 +78,7 @@ def _requests(tasks: Sequence[Task], counted: ServiceTraffic | None, now: float)
     return Requests(count(responses), errors(responses), closed, frozenset(blamed), is_silent=not responses.latency)
 
 
-def _judged(known: Failing | None, seen: Requests, now: float, *, still_fails: bool) -> Failing | None:
+def _next_failing_state(known: Failing | None, seen: Requests, now: float, *, still_fails: bool) -> Failing | None:
     if not seen.total:
         return known if known and now - known.seen_at < HELD_FOR else None
     known = known or Failing(now, now, seen)

@@ -30,7 +30,7 @@ def clone_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             if each.rehearsal.is_scheduled or not has_failed(each)  # new files may fail for reasons of their own
         ]
         if stack.scheduled.cron and tried and has_failed(last := tried[-1]):
-            advice = f"correct it, and try again: {_to_repeat(stack)}"
+            advice = f"correct it, and try again: {_command_to_repeat_rehearsal(stack)}"
             if last.rehearsal.failed_task_id:
                 logs = swarmctl("service logs --all {}", last.rehearsal.failed_task_id[:12])
                 advice = f"read `{logs}`, {advice}"
@@ -38,7 +38,7 @@ def clone_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             yield finding("stack", name, "rehearsal", problem, advice, since=seconds_of(last.meta.updated_at))
 
 
-def _to_repeat(stack: Stack) -> str:
+def _command_to_repeat_rehearsal(stack: Stack) -> str:
     """The command that repeats a scheduled rehearsal manually.
 
     The command includes the schedule's egress rules, or a restore could fail. It also includes the schedule's check, or

@@ -17,15 +17,17 @@ from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Service
 
 from orchestrator.core.queries.stacks import services_of
-from orchestrator.core.services.databases import endangers_data, is_other_version, may_convert_data
+from orchestrator.core.services.databases import is_other_version, may_convert_data, rollback_endangers_data
 from orchestrator.core.services.verdicts import crashing_release
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live, is_unplaceable
 from orchestrator.features.findings.finding import Observed, key_of
 from orchestrator.stacks.states import FIRST_MINUTES, has_outcome, has_served
 
-LOSS_NOTICED = 60.0  # seconds by which the effects of a lost host may show before the managers count it as down
-LOSS_FELT = 120.0  # seconds after the loss of a host in which its tasks are still being replaced
+HOST_LOSS_DETECTION_TIME = (
+    60.0  # seconds by which the effects of a lost host may show before the managers count it as down
+)
+HOST_LOSS_RECOVERY_TIME = 120.0  # seconds after the loss of a host in which its tasks are still being replaced
 # The problems that other images or settings can end. A rollback runs no job, and moves no data.
 _UNDONE_BY_ROLLBACK = frozenset((
     "crashing", "down", "egress-refused", "exited", "lacks-tasks", "not-listening", "not-ready", "out-of-memory",
@@ -34,7 +36,7 @@ _UNDONE_BY_ROLLBACK = frozenset((
 _PARTLY_WRITTEN = (stacks.RELEASE_STATE_PENDING, stacks.RELEASE_STATE_SUPERSEDED)
 
 
-def name_releases(snapshot: Snapshot, findings: Iterable[Finding], observed: Observed, now: float) -> None:
+def add_release_advice(snapshot: Snapshot, findings: Iterable[Finding], observed: Observed, now: float) -> None:
     """Adds a release and its rollback command to the advice of each problem that began soon after that release.
 
     `now` is the wall-clock time."""
@@ -49,20 +51,20 @@ def name_releases(snapshot: Snapshot, findings: Iterable[Finding], observed: Obs
         release = release or _release_before(snapshot, service.spec.labels.get(STACK_LABEL, ""), began)
         if release is None or _may_be_lost_host(snapshot, observed, service, release, began):
             continue
-        if text := _about(snapshot, release, found):
+        if text := _release_advice(snapshot, release, found):
             found.advice = "; ".join(filter(None, (found.advice, text)))
 
 
 def _release_before(snapshot: Snapshot, stack: str, at: float) -> Release | None:
     """The last release that began before this time, unless it had ended more than ten minutes earlier."""
-    releases = (each for each in reversed(snapshot.releases.of_stack(stack)) if _is_change(each))
+    releases = (each for each in reversed(snapshot.releases.of_stack(stack)) if _has_changed_stack(each))
     last = next((each for each in releases if seconds_of(each.meta.created_at) <= at), None)
     if last is None or (has_outcome(last) and at > seconds_of(last.meta.updated_at) + FIRST_MINUTES):
         return None
     return last
 
 
-def _is_change(release: Release) -> bool:
+def _has_changed_stack(release: Release) -> bool:
     """Whether the release changed the stack.
 
     An adopted release only records earlier commands, and a repeated deployment may change nothing."""
@@ -78,7 +80,10 @@ def _may_be_lost_host(snapshot: Snapshot, observed: Observed, service: Service, 
     stack finds no node. Any host is considered, because the stack may depend on other stacks."""
     down = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_DOWN)]
     lost_at = (*observed.lost_at, *(seconds_of(node.status.since) for node in down))
-    if any(seconds_of(release.meta.created_at) - LOSS_FELT <= at <= began + LOSS_NOTICED for at in lost_at):
+    if any(
+        seconds_of(release.meta.created_at) - HOST_LOSS_RECOVERY_TIME <= at <= began + HOST_LOSS_DETECTION_TIME
+        for at in lost_at
+    ):
         return True
     if any(node.description.shutting_down and node.status.state != NODE_STATE_DOWN for node in snapshot.nodes):
         return True
@@ -86,7 +91,7 @@ def _may_be_lost_host(snapshot: Snapshot, observed: Observed, service: Service, 
     return any(is_live(task) and is_unplaceable(task) for each in stack for task in snapshot.tasks.of_service(each.id))
 
 
-def _about(snapshot: Snapshot, release: Release, found: Finding) -> str:
+def _release_advice(snapshot: Snapshot, release: Release, found: Finding) -> str:
     """The advice that names the release, with a rollback command if that is safe and may help.
 
     Empty if no earlier release has run successfully."""
@@ -100,14 +105,14 @@ def _about(snapshot: Snapshot, release: Release, found: Finding) -> str:
         return f"{text}, which {'is a rollback' if release.restores else 'was rolled back'}"
     if any(each.one_way for each in since_target):
         return f"{text}, which is one-way" if release.one_way else text
-    if not _may_end(release, found) or not _is_newest(snapshot, release, since_target):
+    if not _may_rollback_fix(release, found) or not _is_newest(snapshot, release, since_target):
         return text
-    if _endangers_data(snapshot, release, target, since_target):
+    if _would_rollback_endanger_data(snapshot, release, target, since_target):
         return f"{text}, whose rollback would give a database an earlier version"
     return f"{text}. If that is the cause: {swarmctl('stack rollback --to {} {}', target.number, release.stack)}"
 
 
-def _may_end(release: Release, found: Finding) -> bool:
+def _may_rollback_fix(release: Release, found: Finding) -> bool:
     """Whether a rollback may fix the problem. A `stop-first` service that is down during its update needs none."""
     return found.kind in _UNDONE_BY_ROLLBACK and (has_outcome(release) or found.kind != "down")
 
@@ -116,7 +121,7 @@ def _is_newest(snapshot: Snapshot, release: Release, since_target: Sequence[Rele
     """Whether the stack still runs the release, so that a rollback undoes no later change and no earlier rollback."""
     if release.state in _PARTLY_WRITTEN or any(each.source == stacks.RELEASE_SOURCE_ROLLBACK for each in since_target):
         return False
-    if any(each.number > release.number and _is_change(each) for each in since_target):
+    if any(each.number > release.number and _has_changed_stack(each) for each in since_target):
         return False
     return not any(_was_changed_since(snapshot, each, release) for each in services_of(snapshot, release.stack))
 
@@ -133,7 +138,9 @@ def _was_changed_since(snapshot: Snapshot, service: Service, release: Release) -
     return released is None or bool(changed_in_tasks(released.spec, current.spec))
 
 
-def _endangers_data(snapshot: Snapshot, release: Release, target: Release, since_target: Sequence[Release]) -> bool:
+def _would_rollback_endanger_data(
+    snapshot: Snapshot, release: Release, target: Release, since_target: Sequence[Release]
+) -> bool:
     """Whether a rollback to `target` would start an older database version on data that a newer one has opened.
 
     This includes data that the newer version is about to open."""
@@ -143,6 +150,6 @@ def _endangers_data(snapshot: Snapshot, release: Release, target: Release, since
         service = snapshot.services.by_name(earlier.name)
         if service is None or not may_convert_data(snapshot, service) or not is_other_version(service.spec, earlier):
             continue
-        if not has_outcome(release) or endangers_data(snapshot, service, earlier):
+        if not has_outcome(release) or rollback_endangers_data(snapshot, service, earlier):
             return True
     return False

@@ -12,14 +12,14 @@ from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.controllers.runs import running_task
 from orchestrator.core.queries.advice import origin_of
-from orchestrator.core.services.crashes import loop_began
-from orchestrator.core.services.databases import endangers_data
+from orchestrator.core.services.crashes import crash_loop_began_at
+from orchestrator.core.services.databases import rollback_endangers_data
 from orchestrator.core.services.requested_rollbacks import roll_back_service
 from orchestrator.core.services.undoing import earlier_revision
 from orchestrator.core.services.verdicts import has_crashed
 from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
-from orchestrator.features.findings.storage.data import way_back
+from orchestrator.features.findings.storage.data import advice_to_restore_data
 
 LONG_WAIT = 600.0  # seconds after which a job that holds up a release is a problem
 
@@ -52,33 +52,35 @@ def crashing_finding(
 ) -> Finding:
     """The finding for a service whose crashes made `release` fail. `running` says how many of its tasks run."""
     name = service.spec.name
-    advice = swarmctl("service logs --all {}", name) + _or_return(snapshot, service, now)
+    advice = swarmctl("service logs --all {}", name) + _rollback_advice(snapshot, service, now)
     problem = f"keeps failing ({running}), so release {release.number} does not count as served"
     errors = (
-        each.status.error for each in sorted(snapshot.tasks.of_service(service.id), key=_age) if has_crashed(each)
+        each.status.error
+        for each in sorted(snapshot.tasks.of_service(service.id), key=_newest_first_key)
+        if has_crashed(each)
     )
-    since = loop_began(service, list(snapshot.tasks.of_service(service.id)), now)
+    since = crash_loop_began_at(service, list(snapshot.tasks.of_service(service.id)), now)
     return finding(
         "service", name, "crashing", f"{problem}: {next(errors, 'it exits')}", advice, severity=severity, since=since
     )
 
 
-def _age(task: Task) -> int:
+def _newest_first_key(task: Task) -> int:
     return -task.meta.created_index
 
 
-def paused_advice(snapshot: Snapshot, service: Service, now: float) -> str:
+def advice_for_paused_update(snapshot: Snapshot, service: Service, now: float) -> str:
     update = swarmctl("service update [OPTIONS] {}", service.spec.name)
     correct = origin_of(snapshot, service.spec.labels).correct("it", update)
-    return correct + (_or_return(snapshot, service, now) or way_back(snapshot, service))
+    return correct + (_rollback_advice(snapshot, service, now) or advice_to_restore_data(snapshot, service))
 
 
-def _or_return(snapshot: Snapshot, service: Service, now: float) -> str:
+def _rollback_advice(snapshot: Snapshot, service: Service, now: float) -> str:
     """The end of an advice that offers `service rollback`. Empty if the managers would refuse it, or if it risks data.
 
     It never offers a rollback of the whole stack, which might harm the data of other services."""
     previous = earlier_revision(snapshot, service)
-    if previous is None or endangers_data(snapshot, service, previous.spec):
+    if previous is None or rollback_endangers_data(snapshot, service, previous.spec):
         return ""
     with suppress(SwarmError):
         if roll_back_service(snapshot, service, service.meta.version, now, ids=str).changes:  # nothing is stored

@@ -8,13 +8,13 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.sources_pb2 import FollowedImage, Source, SourceDeployment
 
-from orchestrator.core.images.tags import followed
+from orchestrator.core.images.tags import services_by_followed_tag
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.features.findings.finding import NOTE, Kind, finding
 from orchestrator.stacks.states import approval_advice, is_waiting
 
 # The kind, the problem and the advice, by the state of an image. Without advice, a command follows.
-_OF_IMAGES: dict[FollowedImage.State.ValueType, tuple[Kind, str, str]] = {
+_FINDINGS_BY_IMAGE_STATE: dict[FollowedImage.State.ValueType, tuple[Kind, str, str]] = {
     FollowedImage.AVAILABLE: ("new-image", "can update {images}", ""),
     FollowedImage.FAILED: (
         "image-failed",
@@ -42,12 +42,12 @@ def source_findings(snapshot: Snapshot) -> Iterator[Finding]:
             yield finding("source", name, "paused", problem, swarmctl("source resume {}", name), severity=NOTE)
         elif status.error:
             problem = f"cannot read {source.spec.url}: {status.error}"
-            yield finding("source", name, "unreachable", problem, _to_retry(name))
+            yield finding("source", name, "unreachable", problem, _retry_advice(name))
         elif is_retrying or (newest.state == SourceDeployment.FAILED and not newest.waiting_request):
             again = ", and tries again" if is_retrying or newest.HasField("retry_at") else ""
             advice = swarmctl("source logs {}", name)
             if newest.retries and not again:
-                again, advice = f" in {newest.retries + 1} attempts", f"push a fix; or, {_to_retry(name)}"
+                again, advice = f" in {newest.retries + 1} attempts", f"push a fix; or, {_retry_advice(name)}"
             problem = f"failed to deploy commit {commit}{again}: {reason}"
             yield finding("source", name, "deployment-failed", problem, advice)
         elif newest.state == SourceDeployment.ROLLED_BACK:
@@ -62,49 +62,53 @@ def source_findings(snapshot: Snapshot) -> Iterator[Finding]:
             yield from _image_findings(snapshot, source)
 
 
-def _to_retry(name: str) -> str:
+def _retry_advice(name: str) -> str:
     return "to try again now: " + swarmctl("source sync {}", name)
 
 
 def _image_findings(snapshot: Snapshot, source: Source) -> Iterator[Finding]:
     name = source.spec.name
     held = next(filter(is_waiting, snapshot.releases.rehearsals_of(name)), None)
-    for state, (kind, problem, usual) in _OF_IMAGES.items():
-        images = [each for each in source.status.images if each.state == state and _still_holds(snapshot, source, each)]
+    for state, (kind, problem, usual) in _FINDINGS_BY_IMAGE_STATE.items():
+        images = [
+            each
+            for each in source.status.images
+            if each.state == state and _is_image_state_current(snapshot, source, each)
+        ]
         text, advice = problem.format(images=some_of([each.name for each in images])), usual
         if not images or (state == FollowedImage.AVAILABLE and source.spec.images.release and held is None):
             continue
         if state == FollowedImage.AVAILABLE and source.spec.images.release and held is not None:
             text, advice = f"{text}, but request {held.request} comes first", approval_advice(name, held.request)
         elif state == FollowedImage.AVAILABLE:
-            advice = _to_update(snapshot, source, images)
+            advice = _update_advice(snapshot, source, images)
         reason = " ".join(images[0].error.split())
-        yield finding("source", name, kind, f"{text}: {reason}" if reason else text, advice or _to_retry(name))
+        yield finding("source", name, kind, f"{text}: {reason}" if reason else text, advice or _retry_advice(name))
 
 
-def _still_holds(snapshot: Snapshot, source: Source, image: FollowedImage) -> bool:
+def _is_image_state_current(snapshot: Snapshot, source: Source, image: FollowedImage) -> bool:
     """Whether the state of a followed image is still true.
 
     The last poll may be old, because none runs during a release. Users may have changed services, or asked for a retry."""
     if image.state == FollowedImage.UNREACHABLE:
-        return image.name in followed(snapshot, source.spec)
+        return image.name in services_by_followed_tag(snapshot, source.spec)
     is_retried = (
         image.state == FollowedImage.REFUSED and source.status.images_generation != source.spec.images.generation
     )
-    return not is_retried and bool(_behind(snapshot, source, image))
+    return not is_retried and bool(_outdated_services(snapshot, source, image))
 
 
-def _behind(snapshot: Snapshot, source: Source, image: FollowedImage) -> list[str]:
+def _outdated_services(snapshot: Snapshot, source: Source, image: FollowedImage) -> list[str]:
     """The names of the services that follow the image and lack its newest digest."""
-    specs = (each.spec for each in followed(snapshot, source.spec).get(image.name, ()))
+    specs = (each.spec for each in services_by_followed_tag(snapshot, source.spec).get(image.name, ()))
     return sorted(spec.name for spec in specs if spec.task.container.image_digest != image.digest)
 
 
-def _to_update(snapshot: Snapshot, source: Source, images: list[FollowedImage]) -> str:
+def _update_advice(snapshot: Snapshot, source: Source, images: list[FollowedImage]) -> str:
     """The advice or the commands that bring services to the new images.
 
     A deployment from a repository keeps the digests of followed images. So neither a push nor a sync would help."""
     if not source.spec.url:
         return "deploy its files again: " + swarmctl("stack deploy {}", source.spec.name)
-    updates = ((image.name, service) for image in images for service in _behind(snapshot, source, image))
+    updates = ((image.name, service) for image in images for service in _outdated_services(snapshot, source, image))
     return " && ".join(swarmctl("service update --image {} {}", image, service) for image, service in updates)

@@ -8,14 +8,14 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, Node, Service, Task, Volume
 
-from orchestrator.core.queries.advice import origin_of, reference
+from orchestrator.core.queries.advice import node_reference, origin_of
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.services.update_defaults import would_start_first
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import anonymous_volumes, node_name
-from orchestrator.core.volumes.anonymous import holder_of, not_passed_on, written_by, written_path
-from orchestrator.core.volumes.contents import best_first, candidates
+from orchestrator.core.volumes.anonymous import names_not_inherited, task_holding_data, volumes_with_data, written_path
+from orchestrator.core.volumes.contents import candidates, sort_newest_first
 from orchestrator.core.volumes.usage import mounts_volume
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
 
@@ -25,15 +25,15 @@ MAX_NAMED = 3  # volumes in one finding
 def anonymous_volume_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for service in snapshot.services:
         if not service.removing and keeps_anonymous_volumes(service.spec):
-            yield from _stops_first(snapshot, service)
-            yield from _set_aside(snapshot, service)
-            nodes = snapshot.nodes.with_anonymous(service.id)
-            dispensable = set(not_passed_on(snapshot, service) if nodes else ())
+            yield from _stop_first_findings(snapshot, service)
+            yield from _set_aside_findings(snapshot, service)
+            nodes = snapshot.nodes.with_anonymous_volumes(service.id)
+            dispensable = set(names_not_inherited(snapshot, service) if nodes else ())
             for node in nodes:
-                yield from _left_on(snapshot, service, node, dispensable)
+                yield from _abandoned_volume_findings(snapshot, service, node, dispensable)
 
 
-def _stops_first(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
+def _stop_first_findings(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
     if (path := written_path(snapshot, service)) and would_start_first(snapshot, service):
         command = swarmctl("service update --detach --label-add {} {}", f"{FRESH_LABEL}=true", service.spec.name)
         yield finding(
@@ -46,10 +46,10 @@ def _stops_first(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
         )
 
 
-def _set_aside(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
+def _set_aside_findings(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
     found = sorted(
         (name, node_name(node))
-        for node in snapshot.nodes.with_anonymous(service.id)
+        for node in snapshot.nodes.with_anonymous_volumes(service.id)
         for name, owner in anonymous_volumes(node).items()
         if owner.service_id == service.id and owner.has_image_files and name not in node.discarded
     )
@@ -67,7 +67,9 @@ def _set_aside(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
         )
 
 
-def _left_on(snapshot: Snapshot, service: Service, node: Node, dispensable: set[str]) -> Iterator[Finding]:
+def _abandoned_volume_findings(
+    snapshot: Snapshot, service: Service, node: Node, dispensable: set[str]
+) -> Iterator[Finding]:
     """Reports the service's anonymous volumes on `node` that have files, but that no task of their slot will use.
 
     Other findings cover the files that a move of a volume left on its old node."""
@@ -78,10 +80,10 @@ def _left_on(snapshot: Snapshot, service: Service, node: Node, dispensable: set[
             continue
         tasks, home = snapshot.tasks.in_slot(service.id, owner.slot or node.id), volume_named(snapshot, name).home
         if home.node_id in ("", node.id) and not _is_needed(snapshot, name, tasks):
-            yield _left_behind(snapshot, service, node, name, _path_of(name, tasks))
+            yield _abandoned_volume_finding(snapshot, service, node, name, _mount_target_of(name, tasks))
 
 
-def lost_and_replaced(snapshot: Snapshot, volume: Volume) -> list[Finding] | None:
+def lost_anonymous_volume_findings(snapshot: Snapshot, volume: Volume) -> list[Finding] | None:
     """The findings for an anonymous volume whose node is down or removed, and whose slot has continued without it.
 
     No task waits for it, so the remedies for a lost volume would not help. None for all other volumes."""
@@ -98,25 +100,29 @@ def lost_and_replaced(snapshot: Snapshot, volume: Volume) -> list[Finding] | Non
     if node is not None:
         return []  # `anonymous_volume_findings` names it
     host = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
-    advice = f"let that host join again; {_to_take_older(snapshot, name)}{_to_remove(name)}"
-    return [_runs_without(service, name, _path_of(name, tasks), f"{host}, which was removed from the swarm", advice)]
+    advice = f"let that host join again; {_advice_to_promote_older(snapshot, name)}{_removal_advice(name)}"
+    return [
+        _missing_files_finding(
+            service, name, _mount_target_of(name, tasks), f"{host}, which was removed from the swarm", advice
+        )
+    ]
 
 
 def _is_needed(snapshot: Snapshot, name: str, tasks: tuple[Task, ...]) -> bool:
     """Whether a task or a service still needs the anonymous volume. `tasks` are those of the volume's slot."""
-    users = (holder_of(tasks) or Task(), *filter(is_live, tasks))
-    is_used = any(each.name == name and not each.is_unused for task in users for each in written_by(task))
+    users = (task_holding_data(tasks) or Task(), *filter(is_live, tasks))
+    is_used = any(each.name == name and not each.is_unused for task in users for each in volumes_with_data(task))
     return is_used or any(mounts_volume(each.spec.task, name) for each in snapshot.services)
 
 
-def _path_of(name: str, tasks: tuple[Task, ...]) -> str:
+def _mount_target_of(name: str, tasks: tuple[Task, ...]) -> str:
     paths = ((task, each.target) for task in tasks for each in task.status.anonymous_volumes)
     stem = name.rpartition("-")[0]
     return next((path for task, path in paths if lasting_name(task, path).rpartition("-")[0] == stem), "")
 
 
-def _left_behind(snapshot: Snapshot, service: Service, node: Node, name: str, path: str) -> Finding:
-    save = swarmctl("volume backup --node {} {} > files.tar", reference(snapshot, node), name)
+def _abandoned_volume_finding(snapshot: Snapshot, service: Service, node: Node, name: str, path: str) -> Finding:
+    save = swarmctl("volume backup --node {} {} > files.tar", node_reference(snapshot, node), name)
     where, advice = node_name(node), f"save them: {save}; "
     if path and service.spec.mode.replicated.replicas == 1:  # other replicas would get this mount too
         mount = swarmctl("service update --mount-add {} {}", f"source={name},target={path}", service.spec.name)
@@ -124,25 +130,28 @@ def _left_behind(snapshot: Snapshot, service: Service, node: Node, name: str, pa
             f"to use them in place of its current files: {origin_of(snapshot, service.spec.labels).lasting(mount)}; "
         )
     if node.status.state == NODE_STATE_DOWN:
-        where, advice = f"{where}, which is down", f"when that node is back, {advice}{_to_take_older(snapshot, name)}"
-    return _runs_without(service, name, path, where, advice + _to_remove(name))
+        where, advice = (
+            f"{where}, which is down",
+            f"when that node is back, {advice}{_advice_to_promote_older(snapshot, name)}",
+        )
+    return _missing_files_finding(service, name, path, where, advice + _removal_advice(name))
 
 
-def _to_take_older(snapshot: Snapshot, name: str) -> str:
+def _advice_to_promote_older(snapshot: Snapshot, name: str) -> str:
     """The advice to use older files that a move of the volume left on a reachable node. Empty if there are none."""
-    found = best_first(candidates(snapshot, name)) if volume_named(snapshot, name).home.node_id else []
+    found = sort_newest_first(candidates(snapshot, name)) if volume_named(snapshot, name).home.node_id else []
     for each in found:
         if each.node is not None and each.is_reachable and not each.is_empty:
-            promote = swarmctl("volume promote --node {} {}", reference(snapshot, each.node), name)
+            promote = swarmctl("volume promote --node {} {}", node_reference(snapshot, each.node), name)
             return f"if older files will do, first choose {each}: {promote}; "
     return ""
 
 
-def _to_remove(name: str) -> str:
+def _removal_advice(name: str) -> str:
     return f"if you no longer need them: {swarmctl('volume rm {}', name)}"
 
 
-def _runs_without(service: Service, name: str, path: str, where: str, advice: str) -> Finding:
+def _missing_files_finding(service: Service, name: str, path: str, where: str, advice: str) -> Finding:
     problem = "runs without the files that an earlier task wrote"
     if path:
         problem += f" to {path}"

@@ -15,12 +15,17 @@ from swarm.v1.overview_pb2 import BackupAge, Finding
 from swarm.v1.stacks_pb2 import Stack, StackRestore
 from swarm.v1.types_pb2 import Volume
 
-from orchestrator.core.queries.restores import awaited_by, is_half_restored, is_running, stopped_for
+from orchestrator.core.queries.restores import (
+    describe_restore_wait,
+    is_half_restored,
+    is_running,
+    services_stopped_by_restore,
+)
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.backups.dates import completed_at
-from orchestrator.core.volumes.backups.schedule import due_at, obstacle, subjects
-from orchestrator.core.volumes.backups.sets import groups, last_complete
+from orchestrator.core.volumes.backups.schedule import backup_subjects, due_at, why_backup_cannot_start
+from orchestrator.core.volumes.backups.sets import backup_groups, last_complete_set_at
 from orchestrator.features.findings.finding import CRITICAL, NOTE, Kind, finding
 
 LATE = 3600.0  # seconds after its planned time at which a backup counts as missing
@@ -30,7 +35,7 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Reports the problems of backups. `now` is the wall-clock time."""
     if is_on_standby(snapshot.cluster):
         return  # that has a finding of its own
-    for subject in subjects(snapshot):
+    for subject in backup_subjects(snapshot):
         if not isinstance(subject, Volume):
             type_, name, what = "swarm", "", "The swarm's state was"
             other_way = "choose another target: " + swarmctl("swarm update --backup-to TARGET")
@@ -45,7 +50,10 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         if subject.backup.problem:
             kind, why = "backup-failed", subject.backup.problem
         elif now > due + LATE:
-            kind, why = "backup-missing", obstacle(snapshot, subject) or "the next backup is not complete yet"
+            kind, why = (
+                "backup-missing",
+                why_backup_cannot_start(snapshot, subject) or "the next backup is not complete yet",
+            )
         else:
             if left and isinstance(subject, Volume):
                 problem = f"is on {snapshot.nodes.name_of(subject.home.node_id)} now; {left.problem}"
@@ -65,11 +73,11 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         yield finding(type_, name, kind, f"{what} {when}: {why}", advice)
 
 
-def set_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def backup_set_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """Reports volumes that should be backed up at the same instant, but were not."""
     if is_on_standby(snapshot.cluster) or not any(each.backup.set_problem for each in snapshot.table(kinds.VOLUME)):
         return
-    for _, (first, *others) in groups(snapshot):
+    for _, (first, *others) in backup_groups(snapshot):
         if others and (why := first.backup.set_problem):
             name, rest = first.spec.name, some_of([each.spec.name for each in others])
             problem = f"was not backed up at one instant with {rest}, so a restore would mix moments: {why}"
@@ -81,7 +89,7 @@ def restore_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for stack in snapshot.table(kinds.STACK):
         name, restore = stack.spec.name, stack.restore
         if is_running(restore):
-            yield _restoring(snapshot, stack)
+            yield _restoring_finding(snapshot, stack)
         elif is_half_restored(snapshot, stack):
             at = max(each.contents_at.seconds for each in restore.volumes if each.backup_id)
             repeat = swarmctl(
@@ -93,13 +101,13 @@ def restore_findings(snapshot: Snapshot) -> Iterator[Finding]:
             )
 
 
-def _restoring(snapshot: Snapshot, stack: Stack) -> Finding:
-    name, stopped = stack.spec.name, stopped_for(snapshot, stack)
+def _restoring_finding(snapshot: Snapshot, stack: Stack) -> Finding:
+    name, stopped = stack.spec.name, services_stopped_by_restore(snapshot, stack)
     if not stopped and stack.restore.stage == StackRestore.STAGE_FETCHING:
         problem = "is being restored; its services run while the swarm fetches its backups"
         return finding("stack", name, "restoring", problem, "", severity=NOTE)
     severity = CRITICAL if stopped else NOTE
-    problem = f"is down for its restore, which waits until {awaited_by(snapshot, stack)}"
+    problem = f"is down for its restore, which waits until {describe_restore_wait(snapshot, stack)}"
     return finding("stack", name, "restoring", problem, "wait, because it starts again by itself", severity=severity)
 
 
@@ -108,8 +116,8 @@ def backup_ages(snapshot: Snapshot, now: float) -> list[BackupAge]:
 
     The swarm's state comes last. A stack with several schedules gets the oldest of their times."""
     times: dict[str, float] = {}
-    for owner, volumes in groups(snapshot):
-        times[owner.name] = min(times.get(owner.name, math.inf), last_complete(volumes, now))
+    for owner, volumes in backup_groups(snapshot):
+        times[owner.name] = min(times.get(owner.name, math.inf), last_complete_set_at(volumes, now))
     found = sorted(times.items(), key=lambda pair: pair[1])
     if snapshot.cluster is not None and snapshot.cluster.spec.backups.target:
         found.append(("", completed_at(snapshot.cluster.backup, now)))

@@ -13,7 +13,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, CopyComparison, Node, UsedVolume, Volume
 
-from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.tables import node_name
@@ -25,7 +25,7 @@ MENTIONED_FOR = 86400.0  # seconds for which a repaired difference is mentioned
 REPAIR_ADVICE = "a later round repairs the copy; check the disks of these nodes and of the primary node"
 
 
-class _Result(NamedTuple):
+class _ComparisonResult(NamedTuple):
     node: Node
     comparison: CopyComparison
     differs: bool  # the node still has the copy, and its repair is pending
@@ -38,13 +38,13 @@ def comparison_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT)
         with faults.guard(STEP, kinds.VOLUME, volume.id):
             if not volume.home.node_id:
                 continue
-            yield from _differences(snapshot, volume, now)
+            yield from _difference_findings(snapshot, volume, now)
             if not is_lost(snapshot, volume):
                 copies = [
                     each for each in copies_of(snapshot, volume) if each.held.generation == volume.home.generation
                 ]
-                yield from _unreadable(snapshot, volume, copies)
-                yield from _overdue(snapshot, volume, copies, now)
+                yield from _unreadable_file_findings(snapshot, volume, copies)
+                yield from _overdue_comparison_findings(snapshot, volume, copies, now)
 
 
 def has_only_differing_files(snapshot: Snapshot, used: UsedVolume) -> bool:
@@ -53,7 +53,7 @@ def has_only_differing_files(snapshot: Snapshot, used: UsedVolume) -> bool:
     return used.differing_files and volume is not None and bool(volume.home.node_id)
 
 
-def _results(snapshot: Snapshot, volume: Volume) -> Iterator[_Result]:
+def _comparison_results(snapshot: Snapshot, volume: Volume) -> Iterator[_ComparisonResult]:
     """Yields the comparison result of each copy, including a copy that has since been promoted."""
     name, holders = volume.spec.name, {copy.node.id for copy in copies_of(snapshot, volume)}
     ignored = ignored_nodes(snapshot, name)
@@ -63,36 +63,38 @@ def _results(snapshot: Snapshot, volume: Volume) -> Iterator[_Result]:
     for node in sorted(nodes.values(), key=node_name):
         comparison = volume.home.comparison if node.id == volume.home.node_id else report_of(node, volume).comparison
         if node.id not in ignored:
-            yield _Result(node, comparison, node.id in holders and comparison.differing > 0, kept_volumes(name, node))
+            yield _ComparisonResult(
+                node, comparison, node.id in holders and comparison.differing > 0, kept_volumes(name, node)
+            )
 
 
-def _differences(snapshot: Snapshot, volume: Volume, now: float) -> Iterator[Finding]:
-    name, results = volume.spec.name, list(_results(snapshot, volume))
+def _difference_findings(snapshot: Snapshot, volume: Volume, now: float) -> Iterator[Finding]:
+    name, results = volume.spec.name, list(_comparison_results(snapshot, volume))
     unsolved = [each for each in results if each.differs or each.kept]
     shown = unsolved or [each for each in results if now - seconds_of(each.comparison.found_at) < MENTIONED_FOR]
     if not shown:
         return
     is_repaired = not unsolved and not any(each.comparison.differing for each in shown)  # a failover ends a repair
-    problem = "; it also ".join(map(_described, shown))
+    problem = "; it also ".join(map(_describe_difference, shown))
     if is_repaired:
         problem += "; that is repaired"
     if keeper := next((each for each in shown if each.kept), None):
-        advice = _to_check_kept(snapshot, name, keeper)
+        advice = _advice_to_check_kept_files(snapshot, name, keeper)
     else:
         advice = REPAIR_ADVICE if unsolved else ""
     since = min((seconds_of(each.comparison.found_at) for each in unsolved), default=0.0)
     yield finding("volume", name, "copy-differs", problem, advice, severity=WARNING if unsolved else NOTE, since=since)
 
 
-def _described(result: _Result) -> str:
+def _describe_difference(result: _ComparisonResult) -> str:
     comparison = result.comparison
     files = f" in {differing_files(comparison)}" if comparison.differing or comparison.found else ""
     verb = "differs" if result.differs else "differed"
     return f"{verb} from its copy on {node_name(result.node)}{files}{where_kept(comparison, result.kept)}"
 
 
-def _to_check_kept(snapshot: Snapshot, name: str, result: _Result) -> str:
-    node, kept = reference(snapshot, result.node), result.kept[0]
+def _advice_to_check_kept_files(snapshot: Snapshot, name: str, result: _ComparisonResult) -> str:
+    node, kept = node_reference(snapshot, result.node), result.kept[0]
     when = f"when {node} is back: " if result.node.status.state == NODE_STATE_DOWN else ""
     return (
         f"{when}the damage may be in the volume itself, so unpack these two archives and compare the files of the first: "
@@ -103,16 +105,18 @@ def _to_check_kept(snapshot: Snapshot, name: str, result: _Result) -> str:
     )
 
 
-def _unreadable(snapshot: Snapshot, volume: Volume, copies: Sequence[CompleteCopy]) -> Iterator[Finding]:
+def _unreadable_file_findings(snapshot: Snapshot, volume: Volume, copies: Sequence[CompleteCopy]) -> Iterator[Finding]:
     if copy := next((each for each in copies if each.held.comparison.unreadable), None):
-        name, primary = volume.spec.name, reference(snapshot, snapshot.nodes[volume.home.node_id])
-        read = swarmctl("volume backup --at latest --node {} {} > FILE", reference(snapshot, copy.node), name)
+        name, primary = volume.spec.name, node_reference(snapshot, snapshot.nodes[volume.home.node_id])
+        read = swarmctl("volume backup --at latest --node {} {} > FILE", node_reference(snapshot, copy.node), name)
         problem = f"has a file that {primary} cannot read: {shown_path(copy.held.comparison.unreadable)}"
         advice = f"check the disk of {primary}. A copy still has the file: {read}"
         yield finding("volume", name, "file-unreadable", problem, advice)
 
 
-def _overdue(snapshot: Snapshot, volume: Volume, copies: Sequence[CompleteCopy], now: float) -> Iterator[Finding]:
+def _overdue_comparison_findings(
+    snapshot: Snapshot, volume: Volume, copies: Sequence[CompleteCopy], now: float
+) -> Iterator[Finding]:
     primary = snapshot.nodes[volume.home.node_id]
     if volume.home.conflict or report_of(primary, volume).problem:
         return  # other findings say why
@@ -122,12 +126,12 @@ def _overdue(snapshot: Snapshot, volume: Volume, copies: Sequence[CompleteCopy],
             "volume",
             volume.spec.name,
             "comparison-overdue",
-            "was not compared with " + ", or with ".join(map(_since_when, late)),
-            f"look for the cause in the log of swarmd on {reference(snapshot, primary)}; slow disks delay a comparison",
+            "was not compared with " + ", or with ".join(map(_describe_last_comparison, late)),
+            f"look for the cause in the log of swarmd on {node_reference(snapshot, primary)}; slow disks delay a comparison",
         )
 
 
-def _since_when(copy: CompleteCopy) -> str:
+def _describe_last_comparison(copy: CompleteCopy) -> str:
     finished, began = seconds_of(copy.held.comparison.finished_at), seconds_of(copy.held.comparison.began_at)
     if finished:
         return f"its copy on {node_name(copy.node)} since {show_time(finished, '')}"

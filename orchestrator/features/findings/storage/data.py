@@ -10,27 +10,31 @@ from swarm.v1.stacks_pb2 import Release
 from swarm.v1.types_pb2 import DATA_OUTCOME_RESTORED, DATA_OUTCOME_UNCHANGED, Node, Service, Task
 
 from orchestrator.core.queries.update_status import is_rollback
-from orchestrator.core.services.databases import endangers_data
+from orchestrator.core.services.databases import rollback_endangers_data
 from orchestrator.core.store import Snapshot
-from orchestrator.core.volumes.contents import nodes_with
+from orchestrator.core.volumes.contents import nodes_reporting_volume
 from orchestrator.core.volumes.members import group_of
 from orchestrator.stacks.states import has_served
 
 _UNLESS_MEMBER = "; it may be a member of a cluster, which an older volume can break. If that guess is wrong, you can"
 
 
-def way_back(snapshot: Snapshot, service: Service) -> str:
+def advice_to_restore_data(snapshot: Snapshot, service: Service) -> str:
     """The end of the advice for a paused update: how to restore the earlier data and roll back.
 
     Empty unless the earlier version needs its earlier data."""
     name, served = service.spec.name, service.served_revisions
-    if (release := snapshot.releases.last_of(service)) and (commands := return_to_snapshots(snapshot, release)):
+    if (release := snapshot.releases.last_of(service)) and (
+        commands := commands_to_return_to_snapshots(snapshot, release)
+    ):
         return f", or return to the snapshots, which lack all later writes: {commands}"
     if is_rollback(service) and (restores := _restores_after_rollback(snapshot, service)):
         commands = " && ".join((swarmctl("service stop {}", name), *restores, swarmctl("service start {}", name)))
         return f", or, if its files were converted, return to the snapshot, which lacks all later writes: {commands}"
     revisions = (each for each in snapshot.revisions.of_service(service.id) if each.number in served)
-    number = max((each.number for each in revisions if endangers_data(snapshot, service, each.spec)), default=0)
+    number = max(
+        (each.number for each in revisions if rollback_endangers_data(snapshot, service, each.spec)), default=0
+    )
     if not number:
         return ""
     rollback = swarmctl("service rollback --to {} {}", number, name)
@@ -43,7 +47,7 @@ def way_back(snapshot: Snapshot, service: Service) -> str:
     return f"{other} return to the snapshot, which lacks all later writes: {commands}"
 
 
-def return_to_snapshots(snapshot: Snapshot, release: Release) -> str:
+def commands_to_return_to_snapshots(snapshot: Snapshot, release: Release) -> str:
     """The commands that restore a stack's snapshots and roll back a release that cannot be undone without them.
 
     Empty if the release has no snapshots, or if no earlier release has run successfully."""
@@ -57,20 +61,22 @@ def return_to_snapshots(snapshot: Snapshot, release: Release) -> str:
     written = {volume for spec in specs for volume in written_volumes(spec)}
     own = sorted(volume for volume in stored if volume in written or volume.startswith(f"{stack}_"))
     restores = [
-        _restore(kept, volume) for volume in own if _is_beside(snapshot, kept := superseded_volume(volume, at), volume)
+        _restore_pipeline(kept, volume)
+        for volume in own
+        if _is_snapshot_on_same_node(snapshot, kept := superseded_volume(volume, at), volume)
     ]
     rollback = swarmctl("stack rollback --yes --detach --to {} {}", earlier[-1].number, stack)
     start = swarmctl("service start {}", sorted(names & {spec.name for spec in earlier[-1].contents.services}))
     return " && ".join((swarmctl("service stop {}", sorted(names)), *restores, rollback, start)) if restores else ""
 
 
-def _is_beside(snapshot: Snapshot, kept: str, volume: str) -> bool:
+def _is_snapshot_on_same_node(snapshot: Snapshot, kept: str, volume: str) -> bool:
     """Whether a node has both the volume and its snapshot. No other node may offer files that would replace the volume."""
-    holders = {node.id for node in nodes_with(snapshot, volume)}
+    holders = {node.id for node in nodes_reporting_volume(snapshot, volume)}
     return any(node.id in holders for node in snapshot.nodes.with_volume(kept))
 
 
-def _restore(kept: str, volume: str) -> str:
+def _restore_pipeline(kept: str, volume: str) -> str:
     return f"{swarmctl('volume backup {}', kept)} | {swarmctl('volume restore {}', volume)}"
 
 
@@ -80,18 +86,18 @@ def _restores_after_rollback(snapshot: Snapshot, service: Service) -> list[str]:
     last = max(undone, key=lambda task: task.meta.created_index, default=None)
     if last is None or last.status.data in (DATA_OUTCOME_UNCHANGED, DATA_OUTCOME_RESTORED):
         return []
-    return _commands_for(snapshot, service, [last])
+    return _restore_commands_for_tasks(snapshot, service, [last])
 
 
 def _restore_commands(snapshot: Snapshot, service: Service, after: int) -> list[str]:
     """The commands that restore the existing snapshots taken for revisions with a number above `after`."""
     later = {each.id for each in snapshot.revisions.of_service(service.id) if each.number > after}
-    return _commands_for(
+    return _restore_commands_for_tasks(
         snapshot, service, [each for each in snapshot.tasks.of_service(service.id) if each.revision_id in later]
     )
 
 
-def _commands_for(snapshot: Snapshot, service: Service, tasks: list[Task]) -> list[str]:
+def _restore_commands_for_tasks(snapshot: Snapshot, service: Service, tasks: list[Task]) -> list[str]:
     """For each volume, the command that restores the last remaining snapshot of these tasks."""
     commands = {}
     for task in sorted(tasks, key=lambda task: task.meta.created_index):
@@ -102,5 +108,5 @@ def _commands_for(snapshot: Snapshot, service: Service, tasks: list[Task]) -> li
         for volume in (*named, *(each.name for each in task.inherited)):
             kept = superseded_volume(volume, task.upgrade.snapshot_at.seconds or task.snapshot_at.seconds)
             if any(used.name == kept for used in node.description.used_volumes):
-                commands[volume] = _restore(kept, volume)
+                commands[volume] = _restore_pipeline(kept, volume)
     return sorted(commands.values())

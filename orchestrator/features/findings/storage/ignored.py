@@ -8,18 +8,18 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Volume
 
-from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name, reported_volumes
-from orchestrator.core.volumes.contents import ignored_nodes, nodes_with, reported_by
+from orchestrator.core.volumes.contents import contents_reported_by, ignored_nodes, nodes_reporting_volume
 from orchestrator.core.volumes.homes import is_lost, users_of
 from orchestrator.core.volumes.members import group_of
 from orchestrator.features.findings.finding import NOTE, finding
 from orchestrator.features.findings.storage.remedies import MAY_REPLICATE
 
 
-def ignored_contents(snapshot: Snapshot) -> Iterator[Finding]:
+def ignored_contents_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """Reports nodes whose contents of a volume the swarm ignores.
 
     Only volumes that a service uses are reported. Others may just share a name with a standalone container's volume."""
@@ -28,8 +28,8 @@ def ignored_contents(snapshot: Snapshot) -> Iterator[Finding]:
         nodes = [node for node in ignored if _may_add_files(snapshot, node, name)]
         if nodes and (service := next(users_of(snapshot, volume := volume_named(snapshot, name)), None)):
             shown, first = some_of(sorted(map(node_name, nodes))), min(nodes, key=node_name)
-            use = _to_use(snapshot, volume, first)
-            discard = f"to discard them: {swarmctl('volume rm --node {} {}', reference(snapshot, first), name)}"
+            use = _commands_to_use_contents(snapshot, volume, first)
+            discard = f"to discard them: {swarmctl('volume rm --node {} {}', node_reference(snapshot, first), name)}"
             guess = f"Note that {MAY_REPLICATE}" if group_of(snapshot, service.spec) else ""
             advice = (
                 f"use them only if you trust their source. {guess}To replace the current contents with them: {use}; "
@@ -51,17 +51,17 @@ def _may_add_files(snapshot: Snapshot, node: Node, name: str) -> bool:
     is_in_order = bool(volume.home.node_id) and not volume.home.conflict and not is_lost(snapshot, volume)
     return not all(
         each.is_empty or (is_in_order and not each.is_own and each.contents.volume_id == volume.id)
-        for each in reported_by(node, name)
+        for each in contents_reported_by(node, name)
     )
 
 
-def _to_use(snapshot: Snapshot, volume: Volume, node: Node) -> str:
+def _commands_to_use_contents(snapshot: Snapshot, volume: Volume, node: Node) -> str:
     """The commands that replace the volume's contents with those on `node`.
 
     If no ready node has usable contents, the command promotes those on `node`, so the tasks move there."""
-    name, there = volume.spec.name, reference(snapshot, node)
-    holders = [each for each in nodes_with(snapshot, name) if volume.home.node_id in ("", each.id)]
-    ready = [reference(snapshot, each) for each in holders if each.status.state == NODE_STATE_READY]
+    name, there = volume.spec.name, node_reference(snapshot, node)
+    holders = [each for each in nodes_reporting_volume(snapshot, name) if volume.home.node_id in ("", each.id)]
+    ready = [node_reference(snapshot, each) for each in holders if each.status.state == NODE_STATE_READY]
     if ready and not volume.home.conflict:
         restore = swarmctl("volume restore --restart --node {} {}", ready[0] if len(ready) == 1 else "NODE", name)
         return f"`{swarmctl('volume backup --node {} {}', there, name)} | {restore}`, and then discard them"

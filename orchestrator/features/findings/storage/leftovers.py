@@ -11,7 +11,7 @@ from swarm.specs.syntax.wording import memory
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.leftovers import Leftover, leftovers_of
@@ -27,10 +27,10 @@ def leftover_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for name in sorted(volume.spec.name for volume in snapshot.table(kinds.VOLUME)):
         team = snapshot.teams.owner_of(name)
         by_team[team.id if team else ""] += leftovers_of(snapshot, name)
-    return (_note(snapshot, found) for found in by_team.values() if found)
+    return (_leftover_note(snapshot, found) for found in by_team.values() if found)
 
 
-def _note(snapshot: Snapshot, found: Sequence[Leftover]) -> Finding:
+def _leftover_note(snapshot: Snapshot, found: Sequence[Leftover]) -> Finding:
     names = sorted({each.used.name for each in found})
     nodes = some_of(sorted({node_name(each.node) for each in found}), MAX_NAMED)
     problem = f"{and_more(names, 1)} left older contents on {nodes}".lstrip()
@@ -42,6 +42,6 @@ def _note(snapshot: Snapshot, found: Sequence[Leftover]) -> Finding:
         problem += f"; {which} can be removed only once their node is up and has compared them with the volume"
     command = swarmctl("volume prune --filter leftover=true")
     if len(found) == 1:
-        command = swarmctl("volume rm --node {} {}", reference(snapshot, found[0].node), names[0])
+        command = swarmctl("volume rm --node {} {}", node_reference(snapshot, found[0].node), names[0])
     advice = f"if you no longer need them: {command}" if removable else ""
     return finding("volume", names[0], "other-contents", problem, advice, severity=NOTE)

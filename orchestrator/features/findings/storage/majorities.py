@@ -16,7 +16,7 @@ from orchestrator.core.volumes.members import volumes_of
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.finding import CRITICAL, WARNING, finding
 
-_OF_MISSING_TASKS = (
+_MISSING_TASK_KINDS = (
     "waits-for-data",
     "lacks-tasks",
     "down",
@@ -26,7 +26,7 @@ _OF_MISSING_TASKS = (
     "exited",
     "update-paused",
 )
-_OF_LOST_DATA = ("waits-for-data", "home-lost", "contents-conflict")
+_LOST_DATA_KINDS = ("waits-for-data", "home-lost", "contents-conflict")
 
 
 def majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
@@ -37,10 +37,10 @@ def majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
             continue
         needed, missing = majority_of(len(members)), [each for each in members if not each.is_healthy]
         problem = (
-            f"is down, because its quorum {quorum.name} has no majority: {_healthy(members)}, and it needs {needed}. "
-            f"It lacks {some_of([each.name for each in missing])}"
+            f"is down, because its quorum {quorum.name} has no majority: {_describe_healthy_count(members)}, "
+            f"and it needs {needed}. It lacks {some_of([each.name for each in missing])}"
         )
-        advice = _to_regain(snapshot, quorum, missing)
+        advice = _advice_to_regain_majority(snapshot, quorum, missing)
         yield finding("service", members[0].service.spec.name, "no-majority", problem, advice, severity=CRITICAL)
 
 
@@ -51,7 +51,7 @@ def _is_down(members: Sequence[QuorumMember]) -> bool:
     return sum(any(map(has_run, each.tasks)) or _waits_for_data(each) for each in members) >= majority_of(len(members))
 
 
-def _to_regain(snapshot: Snapshot, quorum: Quorum, missing: Sequence[QuorumMember]) -> str:
+def _advice_to_regain_majority(snapshot: Snapshot, quorum: Quorum, missing: Sequence[QuorumMember]) -> str:
     if not any(_waits_for_data(each) or _is_on_lost_node(snapshot, each) for each in missing):
         return swarmctl("service ps {}", sorted({each.service.spec.name for each in missing}))
     advice = "bring their nodes back, because an empty member cannot join without a majority. If their data is lost, "
@@ -62,7 +62,7 @@ def _to_regain(snapshot: Snapshot, quorum: Quorum, missing: Sequence[QuorumMembe
     return f"{advice}rebuild the cluster from a remaining member, as the program's manual says"
 
 
-def with_majority(snapshot: Snapshot, quorum: Quorum | None, found: Finding) -> Finding:
+def add_quorum_state(snapshot: Snapshot, quorum: Quorum | None, found: Finding) -> Finding:
     """Adds the state of the quorum to a finding about one of its members, and returns that finding.
 
     While the other members have a majority, there is no outage, so the finding is at most a warning."""
@@ -70,9 +70,9 @@ def with_majority(snapshot: Snapshot, quorum: Quorum | None, found: Finding) -> 
     if quorum is None or all(each.is_healthy for each in members):
         return found
     if has_majority(members):
-        found.problem += f"; its quorum {quorum.name} still has its majority: {_healthy(members)}"
+        found.problem += f"; its quorum {quorum.name} still has its majority: {_describe_healthy_count(members)}"
         found.severity = WARNING if found.severity == CRITICAL else found.severity
-    elif found.kind in _OF_LOST_DATA and _is_down(members):
+    elif found.kind in _LOST_DATA_KINDS and _is_down(members):
         found.advice = (
             "bring its data back: start its host, and let it join again if it was removed. "
             f"Start no member empty while its quorum {quorum.name} has no majority"
@@ -80,9 +80,9 @@ def with_majority(snapshot: Snapshot, quorum: Quorum | None, found: Finding) -> 
     return found
 
 
-def of_member(snapshot: Snapshot, service: Service, found: Finding) -> Finding:
+def add_quorum_state_if_tasks_missing(snapshot: Snapshot, service: Service, found: Finding) -> Finding:
     """Adds the state of the service's quorum to the finding, if that is about missing tasks. Returns the finding."""
-    return with_majority(snapshot, quorum_of(service.spec), found) if found.kind in _OF_MISSING_TASKS else found
+    return add_quorum_state(snapshot, quorum_of(service.spec), found) if found.kind in _MISSING_TASK_KINDS else found
 
 
 def _waits_for_data(member: QuorumMember) -> bool:
@@ -97,6 +97,6 @@ def _is_on_lost_node(snapshot: Snapshot, member: QuorumMember) -> bool:
     return node is not None and node.status.state == NODE_STATE_DOWN
 
 
-def _healthy(members: Sequence[QuorumMember]) -> str:
+def _describe_healthy_count(members: Sequence[QuorumMember]) -> str:
     count = sum(each.is_healthy for each in members)
     return f"{count} of {len(members)} members {'is' if count == 1 else 'are'} healthy"

@@ -12,7 +12,7 @@ from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.backups.read_back import can_read, interval_of, progress_of
-from orchestrator.core.volumes.backups.schedule import Subject, subjects
+from orchestrator.core.volumes.backups.schedule import Subject, backup_subjects
 from orchestrator.features.findings.finding import Kind, finding
 from orchestrator.features.findings.storage.backups import LATE
 
@@ -21,7 +21,7 @@ def read_back_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Reports backups that a periodic test read found damaged, or could not read. `now` is the wall-clock time."""
     if is_on_standby(snapshot.cluster):
         return  # it makes no backups
-    for subject in subjects(snapshot):
+    for subject in backup_subjects(snapshot):
         progress = progress_of(subject)
         planned = seconds_of(progress.planned_at)
         is_late = now > planned + interval_of(snapshot.cluster) + LATE  # a single failure is not enough
@@ -32,20 +32,24 @@ def read_back_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
                 "New backups there reuse it, and may not restore"
             )
             advice = "keep that repository for its older backups, and start a new one in another directory or bucket: "
-            yield _about(subject, "backups-damaged", problem, advice + _change_target(snapshot, subject))
+            yield _backup_finding(
+                subject, "backups-damaged", problem, advice + _command_to_change_target(snapshot, subject)
+            )
         elif progress.problem and is_late and not subject.backup.problem and can_read(snapshot, subject):
             problem = f"has backups that could not be read back since {show_time(planned, '')}: {progress.problem}"
             advice = "remove the cause, and wait for the next attempt; or choose another target: "
-            yield _about(subject, "backups-unread", problem, advice + _change_target(snapshot, subject))
+            yield _backup_finding(
+                subject, "backups-unread", problem, advice + _command_to_change_target(snapshot, subject)
+            )
 
 
-def _about(subject: Subject, kind: Kind, problem: str, advice: str) -> Finding:
+def _backup_finding(subject: Subject, kind: Kind, problem: str, advice: str) -> Finding:
     if isinstance(subject, Volume):
         return finding("volume", subject.spec.name, kind, problem, advice)
     return finding("swarm", "", kind, f"The swarm's state {problem}", advice)
 
 
-def _change_target(snapshot: Snapshot, subject: Subject) -> str:
+def _command_to_change_target(snapshot: Snapshot, subject: Subject) -> str:
     """The command that moves the backups to a new repository.
 
     A new repository is the only remedy that every version of restic has, and that deletes nothing."""

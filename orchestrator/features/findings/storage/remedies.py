@@ -18,25 +18,25 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.advice import origin_of, reference
+from orchestrator.core.queries.advice import node_reference, origin_of
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.states import is_serving
 from orchestrator.core.volumes.contents import (
     Candidate,
-    best_first,
     candidates,
     conflict_on,
-    on_node,
+    contents_on_node,
+    sort_newest_first,
 )
 from orchestrator.core.volumes.dependents import warn_of_dependents
 from orchestrator.core.volumes.homes import (
-    avoided_for,
+    command_to_allow_node_for_users,
     copies_of,
+    copies_to_avoid,
     default_copy,
     is_lost,
     origin_of_constraints,
     report_of,
-    to_allow_users,
     users_of,
 )
 from orchestrator.core.volumes.members import group_of, may_be_member, quorum_using
@@ -51,10 +51,10 @@ MAY_REPLICATE = (
     "this may be a member of a cluster that replicates its data; that is a guess from its volumes. If so, an empty or "
     "older volume can destroy the data of the other members, so follow the program's manual first. "
 )
-_NAMES_ONE = ("node.hostname==", "node.id==")
+_SINGLE_NODE_CONSTRAINTS = ("node.hostname==", "node.id==")
 
 
-def to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, failover: str | None = None) -> str:
+def command_to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, failover: str | None = None) -> str:
     """The command that gives a volume copies. If the volume is not declared yet, the command is `volume create`."""
     if not volume.id:
         return swarmctl("volume create --copies {} --failover {} {}", count, failover, volume.spec.name)
@@ -62,7 +62,7 @@ def to_set_copies(snapshot: Snapshot, volume: Volume, count: int, *, failover: s
     return origin_of(snapshot, volume.spec.labels).lasting(command)
 
 
-def caution(snapshot: Snapshot, service: Service) -> str:
+def empty_start_warning(snapshot: Snapshot, service: Service) -> str:
     """The warning to print before a command that starts a task without its data. Empty if no other data is at risk."""
     others = warn_of_dependents(snapshot, [service])
     if quorum_of(service.spec):
@@ -75,21 +75,21 @@ def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
     """The commands that let the services of a lost or conflicting volume run again, the best first.
 
     The text before them says what they lose."""
-    found = best_first(candidates(snapshot, volume.spec.name))
+    found = sort_newest_first(candidates(snapshot, volume.spec.name))
     if quorum_using(snapshot, volume):
-        return _for_member(snapshot, volume, found)
+        return _remedy_for_quorum_member(snapshot, volume, found)
     found = _in_advised_order(snapshot, volume, found)
-    unpin = to_unpin(snapshot, users_of(snapshot, volume), volume.home.node_id, volume.home.removed.hostname)
+    unpin = commands_to_unpin(snapshot, users_of(snapshot, volume), volume.home.node_id, volume.home.removed.hostname)
     remedies = _remedies(snapshot, volume, found, unpin)
     commands = ", or: ".join(f"{command} ({effect})" for command, effect in remedies[:MAX_REMEDIES])
     if unpin and unpin in commands:
         commands = max(origin_of(snapshot, each.spec.labels) for each in users_of(snapshot, volume)).lasting(commands)
-    may_start_empty = _to_start_empty(volume) in commands
+    may_start_empty = _start_empty_command(volume) in commands
     others = warn_of_dependents(snapshot, users_of(snapshot, volume)) if may_start_empty else ""
     return _warning_of_loss(snapshot, volume, found, others) + commands
 
 
-def _to_start_empty(volume: Volume) -> str:
+def _start_empty_command(volume: Volume) -> str:
     return swarmctl("volume promote --empty {}", volume.spec.name)
 
 
@@ -99,7 +99,7 @@ def _in_advised_order(snapshot: Snapshot, volume: Volume, found: Sequence[Candid
     if runs_despite_backup(snapshot, volume):
         ordered.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
     if default := default_copy(snapshot, volume):
-        avoided = {each.node.id for each in avoided_for(snapshot, volume, default, copies_of(snapshot, volume))}
+        avoided = {each.node.id for each in copies_to_avoid(snapshot, volume, default, copies_of(snapshot, volume))}
         ordered.sort(key=lambda each: not each.is_own and each.node_id in avoided)
     return ordered
 
@@ -108,10 +108,13 @@ def _remedies(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], un
     """Each command that recovers the volume, with a description of its effect.
 
     `unpin` has commands that remove constraints. They precede each command that starts the volume on a new node."""
-    remedies = [(_command(snapshot, volume, each, found), _effect(volume, each)) for each in filter(_is_usable, found)]
+    remedies = [
+        (_command_to_continue_from(snapshot, volume, each, found), _describe_effect(volume, each))
+        for each in filter(_is_usable, found)
+    ]
     absent = [each for each in found if not each.is_reachable and each.node_id != volume.home.node_id]
     better = f"a node that is down has {absent[0]}" if absent else ""
-    empty = unpin + _to_start_empty(volume)
+    empty = unpin + _start_empty_command(volume)
     has_copy = any(each.is_reachable and not each.is_own for each in found)
     if not has_copy and (not remedies or _is_lost(snapshot, volume)):
         restore = unpin + swarmctl("volume restore --restart --node NODE {} < ARCHIVE", volume.spec.name)
@@ -141,13 +144,13 @@ def _warning_of_loss(snapshot: Snapshot, volume: Volume, found: Sequence[Candida
     if not risks and not _is_lost(snapshot, volume):
         return ""
     loss = "tasks lose the writes that the chosen contents lack"
-    if any(each.node is None for each in filter(_is_usable, found)) and _stack_with_sets(snapshot, volume):
+    if any(each.node is None for each in filter(_is_usable, found)) and _stack_with_backup_sets(snapshot, volume):
         loss += ", and a restore of the stack loses the later writes of all its volumes"
     subject = f"{risks}Its" if risks else "its"
     return f"{subject} {loss}. To accept that: "
 
 
-def _for_member(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> str:
+def _remedy_for_quorum_member(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> str:
     """The command that recovers a quorum member's volume.
 
     The member continues with the newest contents that it wrote itself, or else starts empty."""
@@ -158,12 +161,14 @@ def _for_member(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) 
         and not best.is_empty
         and not _is_lost(snapshot, volume)
     ):
-        return f"{_command(snapshot, volume, best, found)} ({_effect(volume, best)})"
-    unpin = to_unpin(snapshot, users_of(snapshot, volume), volume.home.node_id, volume.home.removed.hostname)
-    return warn_of_dependents(snapshot, users_of(snapshot, volume)) + STARTS_EMPTY + unpin + _to_start_empty(volume)
+        return f"{_command_to_continue_from(snapshot, volume, best, found)} ({_describe_effect(volume, best)})"
+    unpin = commands_to_unpin(snapshot, users_of(snapshot, volume), volume.home.node_id, volume.home.removed.hostname)
+    return (
+        warn_of_dependents(snapshot, users_of(snapshot, volume)) + STARTS_EMPTY + unpin + _start_empty_command(volume)
+    )
 
 
-def to_unpin(snapshot: Snapshot, services: Iterable[Service], node_id: str, hostname: str) -> str:
+def commands_to_unpin(snapshot: Snapshot, services: Iterable[Service], node_id: str, hostname: str) -> str:
     """The commands that remove the constraints that pin services to a lost node, each followed by `&&`.
 
     `hostname` identifies the node if it has been removed from the swarm."""
@@ -171,7 +176,9 @@ def to_unpin(snapshot: Snapshot, services: Iterable[Service], node_id: str, host
     commands = ""
     for service in services if node_id and node.status.state != NODE_STATE_READY else ():
         named = (
-            text for text in service.spec.task.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)
+            text
+            for text in service.spec.task.placement.constraints
+            if text.replace(" ", "").startswith(_SINGLE_NODE_CONSTRAINTS)
         )
         if pins := [text for text in named if parse_constraint(text).allows(node)]:
             commands += swarmctl("service update --detach --constraint-rm {} {}", pins, service.spec.name) + " && "
@@ -182,7 +189,7 @@ def _is_lost(snapshot: Snapshot, volume: Volume) -> bool:
     return bool(volume.home.node_id) and is_lost(snapshot, volume)
 
 
-def _effect(volume: Volume, chosen: Candidate) -> str:
+def _describe_effect(volume: Volume, chosen: Candidate) -> str:
     differing = 0 if chosen.is_own else report_of(chosen.node, volume).comparison.differing
     if differing:
         return f"continues from {chosen}, which is known to differ in {file_count(differing)}"
@@ -200,23 +207,23 @@ def runs_despite_backup(snapshot: Snapshot, volume: Volume) -> bool:
     return any(task.service_id in users and is_serving(task) for task in snapshot.tasks.on_node(volume.home.node_id))
 
 
-def _command(snapshot: Snapshot, volume: Volume, chosen: Candidate, found: Sequence[Candidate]) -> str:
+def _command_to_continue_from(snapshot: Snapshot, volume: Volume, chosen: Candidate, found: Sequence[Candidate]) -> str:
     name, node = volume.spec.name, chosen.node
-    if node is None and (stack := _stack_with_sets(snapshot, volume)):
+    if node is None and (stack := _stack_with_backup_sets(snapshot, volume)):
         return swarmctl("stack restore {}", stack)
     if node is None:
         return swarmctl("volume restore --at latest --restart --node NODE {}", name)
     default = default_copy(snapshot, volume)
     is_default = not chosen.is_own and default is not None and default.node.id == node.id
-    has_both = chosen.is_own and on_node(found, node.id, own=False) is not None
+    has_both = chosen.is_own and contents_on_node(found, node.id, own=False) is not None
     promote = swarmctl(
-        "volume promote --node {} --own? {}", None if is_default else reference(snapshot, node), has_both, name
+        "volume promote --node {} --own? {}", None if is_default else node_reference(snapshot, node), has_both, name
     )
-    commands = " && ".join(filter(None, (to_allow_users(snapshot, volume, node), promote)))
+    commands = " && ".join(filter(None, (command_to_allow_node_for_users(snapshot, volume, node), promote)))
     return origin_of_constraints(snapshot, volume, node).lasting(commands)
 
 
-def _stack_with_sets(snapshot: Snapshot, volume: Volume) -> str:
+def _stack_with_backup_sets(snapshot: Snapshot, volume: Volume) -> str:
     """The stack of a lost volume, if its volumes are backed up together at one instant. Otherwise empty."""
     stack = volume.spec.labels.get(STACK_LABEL, "")
     in_sets = [

@@ -9,7 +9,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Node, Service
 
-from orchestrator.core.queries.advice import origin_of, reference
+from orchestrator.core.queries.advice import node_reference, origin_of
 from orchestrator.core.queries.replica_volumes import Sharing, common_volumes, sharing_of
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
@@ -20,13 +20,13 @@ from orchestrator.core.volumes.replicas import volumes_written_by
 from orchestrator.features.findings.finding import finding
 
 
-def split_replicas(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
+def split_replica_findings(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
     """Reports a service whose replicas see different files, because each node has its own volume.
 
     Databases and services that ask for separate volumes are not reported. Nor is a service of unknown role whose
     replicas have written nothing."""
     spec = service.spec
-    if not spec.mode.HasField("replicated") or not (names := _expected_alike(snapshot, service)):
+    if not spec.mode.HasField("replicated") or not (names := _volumes_meant_to_be_shared(snapshot, service)):
         return
     nodes = [
         node
@@ -36,10 +36,16 @@ def split_replicas(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
     if len(nodes) > 1:
         where = some_of(sorted(map(node_name, nodes)))
         problem = f"has replicas on {where}, which see different files: each node has its own volume {some_of(names)}"
-        yield finding("service", spec.name, "replicas-differ", problem, _advice(snapshot, service, names, nodes))
+        yield finding(
+            "service",
+            spec.name,
+            "replicas-differ",
+            problem,
+            _advice_to_merge_or_spread(snapshot, service, names, nodes),
+        )
 
 
-def _expected_alike(snapshot: Snapshot, service: Service) -> list[str]:
+def _volumes_meant_to_be_shared(snapshot: Snapshot, service: Service) -> list[str]:
     """The local volumes in which all replicas should see the same files. Empty if the user chose separate volumes."""
     spec = service.spec
     names = [name for name in common_volumes(snapshot, spec) if not has_primary(volume_named(snapshot, name))]
@@ -62,8 +68,8 @@ def _nodes_by_slot(snapshot: Snapshot, service: Service) -> list[Node]:
     return [snapshot.nodes[id_] for id_ in ids if id_ in snapshot.nodes]
 
 
-def _advice(snapshot: Snapshot, service: Service, names: list[str], nodes: list[Node]) -> str:
-    kept, other = (reference(snapshot, node) for node in nodes[:2])
+def _advice_to_merge_or_spread(snapshot: Snapshot, service: Service, names: list[str], nodes: list[Node]) -> str:
+    kept, other = (node_reference(snapshot, node) for node in nodes[:2])
     users = sorted({each.spec.name for name in names for each in users_of(snapshot, volume_named(snapshot, name))})
     promotions = (swarmctl("volume promote --own --node {} {}", kept, name) for name in names)
     join = " && ".join((swarmctl("service stop {}", users), *promotions, swarmctl("service start {}", users)))

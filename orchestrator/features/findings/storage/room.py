@@ -8,34 +8,36 @@ from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Volume, VolumeRoom, VolumeSpec
 
-from orchestrator.core.queries.advice import reference
+from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import nodes_with
+from orchestrator.core.volumes.contents import nodes_reporting_volume
 from orchestrator.core.volumes.homes import copies_of, users_of
 from orchestrator.features.findings.finding import NOTE, finding
 
 
-def lack_of_room(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> Finding | None:
+def disk_space_finding(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> Finding | None:
     """Reports a volume whose backups or copies lack disk space.
 
     `spec` has the volume's present settings, or those that a deployment brings."""
     primary = snapshot.nodes.get(volume.home.node_id)
-    holders = [primary] if primary else list(nodes_with(snapshot, spec.name))
+    holders = [primary] if primary else list(nodes_reporting_volume(snapshot, spec.name))
     if len(holders) != 1:
         return None
     (holder,), copied = holders, {copy.node.id for copy in copies_of(snapshot, volume)}
     awaiting = filter(None, map(snapshot.nodes.get, sorted(set(copy_holders(volume)) - copied - {holder.id})))
     needs = [(holder, "a backup")] if spec.backups.target else []
     needs += [(node, "its copy") for node in awaiting if spec.copies.count or node.id == volume.home.next_node_id]
-    size = _reported(holder, spec.name).size_bytes
+    size = _reported_room(holder, spec.name).size_bytes
     for node, purpose in needs:
-        there = _reported(node, spec.name)
+        there = _reported_room(node, spec.name)
         if there.HasField("room_bytes") and size > there.room_bytes:
             needed, room = memory(size), memory(there.room_bytes)
             problem = f"needs {needed} on {node_name(node)} for {purpose}, but has room for {room}"
-            advice = f"enlarge the disk of {reference(snapshot, node)}, or free {memory(size - there.room_bytes)} on it"
+            advice = (
+                f"enlarge the disk of {node_reference(snapshot, node)}, or free {memory(size - there.room_bytes)} on it"
+            )
             if node is holder and (service := next(users_of(snapshot, volume), None)):
                 move = swarmctl("service move {} NODE", service.spec.name)
                 advice += f". Or choose a node with room for twice the volume: {move}"
@@ -46,10 +48,10 @@ def lack_of_room(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> Findin
 def room_warnings(snapshot: Snapshot, specs: Iterable[VolumeSpec]) -> Iterator[str]:
     """Yields the warnings for a deployment of these volumes, if their backups or copies would lack disk space."""
     for spec in specs:
-        if lack := lack_of_room(snapshot, volume_named(snapshot, spec.name), spec):
+        if lack := disk_space_finding(snapshot, volume_named(snapshot, spec.name), spec):
             yield f'volume "{spec.name}" {lack.problem}; {lack.advice}'
 
 
-def _reported(node: Node, volume: str) -> VolumeRoom:
+def _reported_room(node: Node, volume: str) -> VolumeRoom:
     reports = node.description.volume_room if node.status.state == NODE_STATE_READY else ()
     return next((each for each in reports if each.name == volume), VolumeRoom())

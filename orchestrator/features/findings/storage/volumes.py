@@ -17,41 +17,41 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.queries.advice import origin_of, reference, references
+from orchestrator.core.queries.advice import node_reference, node_references, origin_of
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.contents import candidates, conflict_on, nodes_with, on_node
+from orchestrator.core.volumes.contents import candidates, conflict_on, contents_on_node, nodes_reporting_volume
 from orchestrator.core.volumes.copies import awaited_until, can_receive
 from orchestrator.core.volumes.failover import successor_copy
 from orchestrator.core.volumes.homes import (
     CompleteCopy,
+    command_to_allow_node_for_users,
     copies_of,
     default_copy,
-    is_gone,
+    describe_loss,
     is_lost,
-    left_behind,
+    is_missing_on_primary,
     newest_copy,
     origin_of_constraints,
     report_of,
-    to_allow_users,
+    uncopied_sibling_volume,
     users_of,
-    where_lost,
 )
 from orchestrator.core.volumes.leftovers import leftovers_of
 from orchestrator.core.volumes.members import quorum_using
-from orchestrator.core.volumes.sets import ahead_of, failover_time
-from orchestrator.core.volumes.waits import undecided
+from orchestrator.core.volumes.sets import failover_time, volumes_with_later_writes
+from orchestrator.core.volumes.waits import describe_undecided_contents
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
-from orchestrator.features.findings.storage.anonymous import lost_and_replaced
+from orchestrator.features.findings.storage.anonymous import lost_anonymous_volume_findings
 from orchestrator.features.findings.storage.comparisons import has_only_differing_files
-from orchestrator.features.findings.storage.data import return_to_snapshots
-from orchestrator.features.findings.storage.ignored import ignored_contents
+from orchestrator.features.findings.storage.data import commands_to_return_to_snapshots
+from orchestrator.features.findings.storage.ignored import ignored_contents_findings
 from orchestrator.features.findings.storage.leftovers import leftover_findings
-from orchestrator.features.findings.storage.majorities import with_majority
-from orchestrator.features.findings.storage.remedies import remedy_commands, runs_despite_backup, to_set_copies
-from orchestrator.features.findings.storage.room import lack_of_room
+from orchestrator.features.findings.storage.majorities import add_quorum_state
+from orchestrator.features.findings.storage.remedies import command_to_set_copies, remedy_commands, runs_despite_backup
+from orchestrator.features.findings.storage.room import disk_space_finding
 
 LATE = 600.0  # seconds, or five periods of the volume, after which a copy should have been made
 FIRST_COPY_GRACE_PERIOD = 30.0  # seconds before the first copy from a new primary is expected
@@ -65,47 +65,49 @@ def volume_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> 
     """Reports the problems of volumes. `now` is the wall-clock time."""
     for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.spec.name):
         with faults.guard(STEP, kinds.VOLUME, volume.id):
-            yield from _of_volume(snapshot, volume, now)
+            yield from _findings_of_volume(snapshot, volume, now)
     yield from leftover_findings(snapshot)
-    yield from _set_aside(snapshot)
-    yield from ignored_contents(snapshot)
+    yield from _superseded_volume_findings(snapshot)
+    yield from ignored_contents_findings(snapshot)
 
 
-def _of_volume(snapshot: Snapshot, volume: types.Volume, now: float) -> Iterator[Finding]:
-    if (replaced := lost_and_replaced(snapshot, volume)) is not None:
+def _findings_of_volume(snapshot: Snapshot, volume: types.Volume, now: float) -> Iterator[Finding]:
+    if (replaced := lost_anonymous_volume_findings(snapshot, volume)) is not None:
         yield from replaced
         return
-    if problem := _without_contents(snapshot, volume):
+    if problem := _unusable_volume_finding(snapshot, volume):
         yield problem
     if now - seconds_of(volume.rewind.at) < MENTIONED_FOR:
-        yield from _others_ahead(snapshot, volume)
+        yield from _mismatched_volume_findings(snapshot, volume)
     if problem or not volume.home.node_id:
         return
     if volume.home.next_node_id:
-        yield _moving(snapshot, volume)
-    if volume.spec.copies.count and (found := _late(snapshot, volume, now) or _useless(snapshot, volume)):
+        yield _moving_finding(snapshot, volume)
+    if volume.spec.copies.count and (
+        found := _late_copies_finding(snapshot, volume, now) or _unusable_copies_finding(snapshot, volume)
+    ):
         yield found
-    if slow := slow_copies(snapshot, volume, volume.spec.copies):
+    if slow := slow_copies_finding(snapshot, volume, volume.spec.copies):
         yield slow
-    if lack := lack_of_room(snapshot, volume, volume.spec):
+    if lack := disk_space_finding(snapshot, volume, volume.spec):
         yield lack
     is_restored = seconds_of(volume.rewind.at) > (since := seconds_of(volume.home.since))
     if volume.home.HasField("contents_at") and now - since < MENTIONED_FOR and not is_restored:
-        yield _replaced(snapshot, volume)
-    yield from other_contents(snapshot, volume.spec.name, volume.home.node_id)
+        yield _lost_writes_finding(snapshot, volume)
+    yield from other_contents_findings(snapshot, volume.spec.name, volume.home.node_id)
 
 
-def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
+def _unusable_volume_finding(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
     """The finding for a volume that tasks cannot use, or None.
 
     Either its primary node is lost, or its contents may not be the newest."""
     name, primary = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
     if volume.home.node_id and is_lost(snapshot, volume):
-        return _lost(snapshot, volume)
+        return _lost_volume_finding(snapshot, volume)
     if primary is not None:
         problem = str(conflict_on(snapshot, name, primary) or "")
     else:
-        problem = undecided(snapshot, volume) if has_primary(volume) else ""
+        problem = describe_undecided_contents(snapshot, volume) if has_primary(volume) else ""
     if not problem:
         return None
     advice = f"choose its contents; the others are kept: {remedy_commands(snapshot, volume)}"
@@ -113,12 +115,12 @@ def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | Non
         problem += "; its tasks keep running, but no new one can start"
         advice = f"if another swarm uses {volume.spec.backups.target}, turn its backups off. Then {advice}"
     found = finding("volume", name, _CONFLICT, problem, advice, severity=CRITICAL)
-    return found if primary is not None else with_majority(snapshot, quorum_using(snapshot, volume), found)
+    return found if primary is not None else add_quorum_state(snapshot, quorum_using(snapshot, volume), found)
 
 
 def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
     """Whether `volume_findings` reports a conflict of the volume's contents."""
-    found = _without_contents(snapshot, volume)
+    found = _unusable_volume_finding(snapshot, volume)
     return found is not None and found.kind == _CONFLICT
 
 
@@ -129,9 +131,9 @@ def copy_that_takes_over(snapshot: Snapshot, volume: types.Volume) -> CompleteCo
     return successor_copy(snapshot, volume) if fails_over and is_lost(snapshot, volume) else None
 
 
-def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
+def _lost_volume_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
     primary, copy = snapshot.nodes.get(volume.home.node_id), copy_that_takes_over(snapshot, volume)
-    where, gone = where_lost(snapshot, volume), is_gone(snapshot, volume)
+    where, gone = describe_loss(snapshot, volume), is_missing_on_primary(snapshot, volume)
     back = "let its host join again" if primary is None else f"bring the {'files' if gone else 'node'} back"
     advice = f"{back}. Or continue elsewhere: {remedy_commands(snapshot, volume)}"
     since = seconds_of(primary.status.since) if primary is not None and not gone else 0.0
@@ -142,22 +144,22 @@ def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
             where += f" at {show_time(since + max(TAKEOVER_DELAY, failover_time(snapshot, volume)), '', seconds=True)}"
     if best := copy or default_copy(snapshot, volume):
         which = "that copy" if copy else f"its copy on {node_name(best.node)}"
-        where += f"; {which} dates from {_time(best)}, and {last_compared(best.held.comparison)}"
+        where += f"; {which} dates from {_format_copy_time(best)}, and {last_compared(best.held.comparison)}"
     severity = CRITICAL if copy is None else WARNING
     found = finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
-    return with_majority(snapshot, quorum_using(snapshot, volume), found)
+    return add_quorum_state(snapshot, quorum_using(snapshot, volume), found)
 
 
-def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
+def _moving_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
     source, target = map(snapshot.nodes.name_of, (volume.home.node_id, volume.home.next_node_id))
-    problem, node = _problem(snapshot, volume), snapshot.nodes.get(volume.home.node_id)
-    here = references(snapshot, [volume.home.node_id])
+    problem, node = _copy_problem(snapshot, volume), snapshot.nodes.get(volume.home.node_id)
+    here = node_references(snapshot, [volume.home.node_id])
     back, held = swarmctl("volume move {} {}", volume.spec.name, here), report_of(node, volume)
     moves = f"moves from {source} to {target}"
     if held.compared_bytes and held.size_bytes and not held.compared_with and not volume.home.HasField("leaving_since"):
         moves += f"; {min(100, 100 * held.compared_bytes // held.size_bytes)}% of the copy there is compared"
     if node is not None and node.spec.availability == types.AVAILABILITY_DRAIN:
-        back = swarmctl("node update --availability active {}", reference(snapshot, node))
+        back = swarmctl("node update --availability active {}", node_reference(snapshot, node))
     return finding(
         "volume",
         volume.spec.name,
@@ -168,20 +170,20 @@ def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
     )
 
 
-def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | None:
+def _late_copies_finding(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | None:
     """The finding for a volume that has too few recent copies, or whose last copy failed. Otherwise None."""
     max_age = max(LATE, 5 * seconds_of(volume.spec.copies.every))
     wanted, copies = volume.spec.copies.count, copies_of(snapshot, volume)
     recent = [copy for copy in copies if now - seconds_of(copy.held.contents_at) < max_age]
-    age, problem = now - seconds_of(volume.home.since), _problem(snapshot, volume)
-    remedy = _after_failed_copy(snapshot, volume, now)
+    age, problem = now - seconds_of(volume.home.since), _copy_problem(snapshot, volume)
+    remedy = _advice_after_failed_copy(snapshot, volume, now)
     if len(recent if age >= max_age else copies) >= wanted or age < FIRST_COPY_GRACE_PERIOD:
         if not problem or volume.home.next_node_id:
             return None
         return finding("volume", volume.spec.name, "copy-failed", f"was not copied: {problem}", remedy)
     reason = f": {problem}" if problem else "" if len(volume.copies) >= wanted else ": no other node can hold one"
     is_busy = not reason and all(can_receive(snapshot.nodes.get(copy.node_id)) for copy in volume.copies)
-    newest = f", the newest of {_time(copies[0])} on {node_name(copies[0].node)}" if copies else ""
+    newest = f", the newest of {_format_copy_time(copies[0])} on {node_name(copies[0].node)}" if copies else ""
     return finding(
         "volume",
         volume.spec.name,
@@ -192,7 +194,7 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
     )
 
 
-def slow_copies(snapshot: Snapshot, volume: types.Volume, copies: types.VolumeCopies) -> Finding | None:
+def slow_copies_finding(snapshot: Snapshot, volume: types.Volume, copies: types.VolumeCopies) -> Finding | None:
     """The finding for a volume whose primary node cannot make copies as often as `copies` asks. Otherwise None."""
     report, name = report_of(snapshot.nodes.get(volume.home.node_id), volume), volume.spec.name
     possible, wanted = seconds_of(report.shortest_interval), seconds_of(copies.every) or DEFAULT_COPY_INTERVAL
@@ -208,37 +210,37 @@ def slow_copies(snapshot: Snapshot, volume: types.Volume, copies: types.VolumeCo
 def interval_warnings(snapshot: Snapshot, specs: Iterable[types.VolumeSpec]) -> Iterator[str]:
     """Yields a deployment's warning for each volume that cannot be copied as often as its spec asks."""
     for spec in specs:
-        if slow := slow_copies(snapshot, volume_named(snapshot, spec.name), spec.copies):
+        if slow := slow_copies_finding(snapshot, volume_named(snapshot, spec.name), spec.copies):
             yield f'volume "{spec.name}" {slow.problem}; {slow.advice}'
 
 
-def _after_failed_copy(snapshot: Snapshot, volume: types.Volume, now: float) -> str:
+def _advice_after_failed_copy(snapshot: Snapshot, volume: types.Volume, now: float) -> str:
     for node in filter(None, (snapshot.nodes.get(copy.node_id) for copy in volume.copies)):
         until = awaited_until(node)
         is_awaited = node.status.state == types.NODE_STATE_DOWN and node.spec.availability != types.AVAILABILITY_DRAIN
         if is_awaited and now < until:
             return (
                 f"its copy waits for {node_name(node)} until {show_time(until, '')}. To give it to another node now: "
-                + swarmctl("node update --availability drain {}", reference(snapshot, node))
+                + swarmctl("node update --availability drain {}", node_reference(snapshot, node))
             )
     return "remove the cause; the node tries again by itself"
 
 
-def _useless(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
+def _unusable_copies_finding(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
     """The finding for a volume whose tasks could not run on the node with its newest copy. Otherwise None."""
     copy = newest_copy(snapshot, volume)
-    if copy is not None and (other := left_behind(snapshot, volume, copy.node)):
+    if copy is not None and (other := uncopied_sibling_volume(snapshot, volume, copy.node)):
         problem = f"has a copy, but its tasks also need the volume {other}, which has none"
-        advice = to_set_copies(snapshot, volume_named(snapshot, other), 1)
+        advice = command_to_set_copies(snapshot, volume_named(snapshot, other), 1)
         return finding("volume", volume.spec.name, "copies-unusable", problem, advice, severity=NOTE)
-    if copy is None or not (allow := to_allow_users(snapshot, volume, copy.node)):
+    if copy is None or not (allow := command_to_allow_node_for_users(snapshot, volume, copy.node)):
         return None
     problem = f"has its copy on {node_name(copy.node)}, where constraints forbid its tasks"
     advice = f"to allow them: {origin_of_constraints(snapshot, volume, copy.node).lasting(allow)}"
     return finding("volume", volume.spec.name, "copies-unusable", problem, advice, severity=NOTE)
 
 
-def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
+def _lost_writes_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
     """The finding for a volume that has lost writes, because other contents were promoted.
 
     `other_contents_findings` reports which node still has these writes."""
@@ -259,9 +261,9 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
     )
 
 
-def _others_ahead(snapshot: Snapshot, volume: types.Volume) -> Iterator[Finding]:
+def _mismatched_volume_findings(snapshot: Snapshot, volume: types.Volume) -> Iterator[Finding]:
     """Reports that the volume returned to older contents, while other volumes of its stack kept later writes."""
-    if ahead := ahead_of(snapshot, volume.spec.name, volume.rewind):
+    if ahead := volumes_with_later_writes(snapshot, volume.spec.name, volume.rewind):
         to = show_time(seconds_of(volume.rewind.to), "", seconds=True)
         shown = some_of([f"{name} (up to {show_time(at, '', seconds=True)})" for name, at in ahead.items()], MAX_NAMED)
         yield finding(
@@ -275,25 +277,27 @@ def _others_ahead(snapshot: Snapshot, volume: types.Volume) -> Iterator[Finding]
         )
 
 
-def _to_read(snapshot: Snapshot, node: types.Node, volume: str) -> str:
+def _advice_to_read_contents(snapshot: Snapshot, node: types.Node, volume: str) -> str:
     when = " when it is back" if node.status.state == types.NODE_STATE_DOWN else ""
-    return f"to read them{when}: {swarmctl('volume backup --node {} {} > FILE', reference(snapshot, node), volume)}"
+    return (
+        f"to read them{when}: {swarmctl('volume backup --node {} {} > FILE', node_reference(snapshot, node), volume)}"
+    )
 
 
-def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
+def other_contents_findings(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
     """Reports the contents that other nodes have of a volume that is in use on `node_id`.
 
     The leftovers of moves are omitted, because `leftovers` reports them. Older contents are safe to remove once their
     node has compared them with the volume. So are contents that a quorum member has given up, because it must never use
     them again."""
     found = candidates(snapshot, name)
-    ours = on_node(found, node_id, own=True)
+    ours = contents_on_node(found, node_id, own=True)
     shown: list[str] = []
     older: list[str] = []
     unique: list[types.Node] = []
     leftovers = {each.node.id for each in leftovers_of(snapshot, name)}
-    for node, used in sorted(_elsewhere(snapshot, name, node_id), key=lambda pair: node_name(pair[0])):
-        other = on_node(found, node.id, own=True)
+    for node, used in sorted(_volumes_on_other_nodes(snapshot, name, node_id), key=lambda pair: node_name(pair[0])):
+        other = contents_on_node(found, node.id, own=True)
         relation = None if ours is None or other is None else compare(ours.contents, other.contents)
         is_older = relation is Relation.OLDER
         if not used.empty and node.id not in leftovers and not _is_set_aside(node, name):
@@ -302,19 +306,21 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
                 is_older, what = False, "older, but not compared with the volume"
             if relation is Relation.SUPERSEDED and quorum_using(snapshot, volume_named(snapshot, name)):
                 is_older, what = True, "given up when the member was replaced"
-            shown.append(f"{node_name(node)} ({what}, {_last_use(node, used)}{_size(used, ', {}')})")
+            shown.append(f"{node_name(node)} ({what}, {_describe_last_use(node, used)}{_format_size(used, ', {}')})")
             if is_older:
-                older.append(reference(snapshot, node))
+                older.append(node_reference(snapshot, node))
             else:
                 unique.append(node)
     if shown:
-        has_copies = any(on_node(found, node.id, own=False) for node, _ in _elsewhere(snapshot, name, node_id))
+        has_copies = any(
+            contents_on_node(found, node.id, own=False) for node, _ in _volumes_on_other_nodes(snapshot, name, node_id)
+        )
         yield finding(
             "volume",
             name,
             "other-contents",
             f"is in use on {snapshot.nodes.name_of(node_id)}; other contents are on {', '.join(shown)}",
-            _to_read(snapshot, unique[0], name)
+            _advice_to_read_contents(snapshot, unique[0], name)
             if unique
             else f"if you no longer need them{' (a copy there stays)' if has_copies else ''}: "
             + swarmctl("volume rm --node {} {}", older[0] if len(older) == 1 else "NODE", name),
@@ -322,7 +328,7 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
         )
 
 
-def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:  # noqa: C901
+def _superseded_volume_findings(snapshot: Snapshot) -> Iterator[Finding]:  # noqa: C901
     """Reports the volumes NAME.before-TIME, which keep replaced contents and which no prune removes.
 
     Volumes that `volume rm` cannot remove now are omitted."""
@@ -339,7 +345,7 @@ def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:  # noqa: C901
     one_way = sorted((each for each in snapshot.releases if each.one_way), key=lambda each: each.number)
     for name, found in sorted(kept.items()):
         found.sort(key=lambda pair: (pair[0].name, node_name(pair[1])))
-        shown = [f"{used.name} on {node_name(node)}{_size(used, ' ({})')}" for used, node in found]
+        shown = [f"{used.name} on {node_name(node)}{_format_size(used, ' ({})')}" for used, node in found]
         total = sum(used.size_bytes for used, _ in found)
         in_all = f"; {memory(total)} in all" if total and len(found) > 1 else ""
         names = list(dict.fromkeys(used.name for used, _ in found[:MAX_NAMED]))
@@ -348,7 +354,7 @@ def _set_aside(snapshot: Snapshot) -> Iterator[Finding]:  # noqa: C901
         for release in one_way:
             if superseded_volume(name, release.snapshots.at.seconds) in names:
                 what = f"contents from before the one-way release {release.number}"
-                if commands := return_to_snapshots(snapshot, release):
+                if commands := commands_to_return_to_snapshots(snapshot, release):
                     way_back = f"; to return to them, without all later writes: {commands}"
         problem = f"keeps {what}: {some_of(shown, MAX_NAMED)}{in_all}"
         yield finding("volume", name, "contents-set-aside", problem, advice + way_back, severity=NOTE)
@@ -359,29 +365,31 @@ def _is_set_aside(node: types.Node, name: str) -> bool:
     return any(each.volume.name == name for each in node.set_aside)
 
 
-def _size(used: types.UsedVolume, form: str) -> str:
+def _format_size(used: types.UsedVolume, form: str) -> str:
     return form.format(memory(used.size_bytes)) if used.size_bytes else ""
 
 
-def _last_use(node: types.Node, used: types.UsedVolume) -> str:
+def _describe_last_use(node: types.Node, used: types.UsedVolume) -> str:
     if node.status.state == types.NODE_STATE_DOWN:
         return "down"  # it may have reported only when a task began, which can be months ago
     return f"last used {show_time(seconds_of(used.used_at), '')}"
 
 
-def _elsewhere(snapshot: Snapshot, name: str, node_id: str) -> Iterator[tuple[types.Node, types.UsedVolume]]:
+def _volumes_on_other_nodes(
+    snapshot: Snapshot, name: str, node_id: str
+) -> Iterator[tuple[types.Node, types.UsedVolume]]:
     """The volumes of this name on other nodes."""
-    for node in nodes_with(snapshot, name):
+    for node in nodes_reporting_volume(snapshot, name):
         if node.id != node_id:
             yield from ((node, used) for used in node.description.used_volumes if used.name == name)
 
 
-def _problem(snapshot: Snapshot, volume: types.Volume) -> str:
+def _copy_problem(snapshot: Snapshot, volume: types.Volume) -> str:
     """The problem that the primary node reports about its last copy."""
     node = snapshot.nodes.get(volume.home.node_id)
     held = node.description.volumes if node is not None else ()
     return next((each.problem for each in held if each.name == volume.spec.name), "")
 
 
-def _time(copy: CompleteCopy) -> str:
+def _format_copy_time(copy: CompleteCopy) -> str:
     return show_time(seconds_of(copy.held.contents_at), "")

@@ -27,30 +27,36 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.queries.advice import origin_of, reference
-from orchestrator.core.queries.pods import planned_pod
+from orchestrator.core.queries.advice import node_reference, origin_of
+from orchestrator.core.queries.pods import planned_pod_revision
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.dependents import warn_of_dependents
 from orchestrator.core.volumes.directories import Directory, directories_of, directories_of_service
 from orchestrator.core.volumes.homes import (
+    command_to_allow_node,
     has_slot_volumes,
-    to_allow,
     users_of,
 )
 from orchestrator.core.volumes.members import may_be_member, quorum_using
 from orchestrator.core.volumes.slots import volumes_of
-from orchestrator.core.volumes.stranded import DataPlace, has_one_place, is_stranded, places_of_service, stranded_on
+from orchestrator.core.volumes.stranded import (
+    DataPlace,
+    has_one_place,
+    is_stranded,
+    places_of_service,
+    stranded_nodes_by_volume,
+)
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.storage.remedies import (
     MAY_REPLICATE,
     STARTS_EMPTY,
-    caution,
+    commands_to_unpin,
+    empty_start_warning,
     remedy_commands,
-    to_unpin,
 )
 
-_FOR_PATH = (
+_MISSING_PATH_ADVICE = (
     "mount its disk, or bring the files back. Or start empty, on that host: mkdir -p DIRECTORY && touch DIRECTORY"
 )
 
@@ -58,10 +64,10 @@ _FOR_PATH = (
 def advise_task(snapshot: Snapshot, task: Task) -> str:
     """What a user can do for a task that waits for its data. Empty for other tasks."""
     if cause_of(task.status) == TASK_CAUSE_AWAITS_PATH:
-        return _FOR_PATH
+        return _MISSING_PATH_ADVICE
     if (remedy := remedy_of(task)) is None:
         return ""
-    pod = planned_pod(snapshot, task)
+    pod = planned_pod_revision(snapshot, task)
     return advise(snapshot, task, pod.spec.task if pod else TaskSpec(), remedy)
 
 
@@ -82,25 +88,30 @@ def advise(snapshot: Snapshot, task: Task, spec: TaskSpec, remedy: Remedy) -> st
     back = "let its host join again" if remedy.cause == Remedy.CAUSE_REMOVED_NODE else "bring the node back"
     match remedy.kind:
         case Remedy.KIND_NODE_UNUSABLE if node is not None and node.status.state == NODE_STATE_READY:
-            advice = f"continue {_with_node_up(snapshot, task, service, node, _release_of(snapshot, task, spec, data))}"
+            on_node = _slot_data_on_node(snapshot, task, spec, data)
+            advice = f"continue {_options_with_node_up(snapshot, task, service, node, on_node)}"
         case Remedy.KIND_NODE_UNUSABLE if volume.home.node_id:
             advice = f"{back}. Or continue elsewhere: {remedy_commands(snapshot, volume)}"
         case Remedy.KIND_NODE_UNUSABLE:
-            commands = _without_node(snapshot, service, data, _release_of(snapshot, task, spec, data))
+            commands = _commands_without_node(snapshot, service, data, _slot_data_on_node(snapshot, task, spec, data))
             advice = f"{back}. Or continue elsewhere: {commands}"
         case Remedy.KIND_FILES_MISSING if volume.home.node_id:
             advice = f"bring the files back. Or continue elsewhere: {remedy_commands(snapshot, volume)}"
         case Remedy.KIND_FILES_MISSING if node is not None:
-            advice = f"bring the files back. Or start empty: {_without_files(snapshot, service, data.name, node)}"
+            advice = (
+                f"bring the files back. Or start empty: {_commands_without_files(snapshot, service, data.name, node)}"
+            )
         case Remedy.KIND_CONFLICT:
             advice = f"choose its contents: {remedy_commands(snapshot, volume_named(snapshot, data.name))}"
         case Remedy.KIND_VOLUMES_APART:
-            advice = f"to bring them together: {swarmctl('service move {} NODE', _to_move(snapshot, task))}"
+            advice = f"to bring them together: {swarmctl('service move {} NODE', _move_reference(snapshot, task))}"
         case Remedy.KIND_STAYED_BEHIND if node is not None and other is not None:
-            ways = _reuniting_commands(snapshot, task, data.name, node, reference(snapshot, other))
+            ways = _reuniting_commands(snapshot, task, data.name, node, node_reference(snapshot, other))
             advice = f"{back}. Or continue elsewhere: {', or: '.join(ways)}"
         case Remedy.KIND_OLD_WRITER if node is not None:
-            advice = f"{back}. Or make sure that its host is off, and remove it: {_to_remove(snapshot, node)}"
+            advice = (
+                f"{back}. Or make sure that its host is off, and remove it: {_commands_to_remove_node(snapshot, node)}"
+            )
         case _:
             advice = remedy.advice  # of an earlier release, until the scheduler rewrites the status
     return advice
@@ -112,7 +123,7 @@ def _volume_of(snapshot: Snapshot, task: Task, data: SlotData) -> Volume:
     return (snapshot.volumes.in_slot(data.name, task.service_name, task.slot) if is_volume else None) or Volume()
 
 
-class _Release(NamedTuple):
+class _SlotDataOnNode(NamedTuple):
     """The volumes that a slot has on one node, and the commands that let the slot start without its data there."""
 
     volumes: list[str]
@@ -120,18 +131,22 @@ class _Release(NamedTuple):
     of_all: str
 
 
-def _release_of(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData) -> _Release:
+def _slot_data_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData) -> _SlotDataOnNode:
     service = snapshot.services.get(task.service_id) or Service()
     found = (each for each in directories_of(snapshot, task) if each.data.node_id == data.node_id)
     directories = [_directory_reference(snapshot, task, each) for each in found]
-    names = sorted(_volumes_beside(snapshot, task, spec, data))
-    return _Release(
-        names, _to_release(directories), _to_release([*_named(snapshot, task, service, names), *directories])
+    names = sorted(_slot_volumes_on_node(snapshot, task, spec, data))
+    return _SlotDataOnNode(
+        names,
+        _commands_to_start_empty(directories),
+        _commands_to_start_empty([*_volume_references(snapshot, task, service, names), *directories]),
     )
 
 
-def _with_node_up(snapshot: Snapshot, task: Task, service: Service, node: Node, release: _Release) -> str:
-    names, warning = release.volumes, caution(snapshot, service)
+def _options_with_node_up(
+    snapshot: Snapshot, task: Task, service: Service, node: Node, release: _SlotDataOnNode
+) -> str:
+    names, warning = release.volumes, empty_start_warning(snapshot, service)
     may_move = not release.of_directories and all(
         has_one_place(snapshot, volume_named(snapshot, name)) for name in names
     )
@@ -140,12 +155,12 @@ def _with_node_up(snapshot: Snapshot, task: Task, service: Service, node: Node, 
         "with its volumes, but without its directories" if release.of_directories and names else "without its data"
     )
     last = f"{without}{'; ' if warning else ': '}{warning}{release.of_directories or release.of_all}"
-    return ", or ".join((*_with_data(snapshot, task, service, node, may_move=may_move), last))
+    return ", or ".join((*_options_that_keep_data(snapshot, task, service, node, may_move=may_move), last))
 
 
-def _without_node(snapshot: Snapshot, service: Service, data: SlotData, release: _Release) -> str:
-    unpin = to_unpin(snapshot, [service], data.node_id, data.hostname)
-    commands = caution(snapshot, service) + unpin
+def _commands_without_node(snapshot: Snapshot, service: Service, data: SlotData, release: _SlotDataOnNode) -> str:
+    unpin = commands_to_unpin(snapshot, [service], data.node_id, data.hostname)
+    commands = empty_start_warning(snapshot, service) + unpin
     if quorum_of(service.spec):
         commands += release.of_all
     elif release.of_directories:
@@ -156,21 +171,21 @@ def _without_node(snapshot: Snapshot, service: Service, data: SlotData, release:
     return origin_of(snapshot, service.spec.labels).lasting(commands) if unpin else commands
 
 
-def _without_files(snapshot: Snapshot, service: Service, name: str, node: Node) -> str:
-    remove = swarmctl("volume rm --node {} {}", reference(snapshot, node), name)
-    restore = swarmctl("volume restore --node {} {} < ARCHIVE", reference(snapshot, node), name)
-    return caution(snapshot, service) + (
+def _commands_without_files(snapshot: Snapshot, service: Service, name: str, node: Node) -> str:
+    remove = swarmctl("volume rm --node {} {}", node_reference(snapshot, node), name)
+    restore = swarmctl("volume restore --node {} {} < ARCHIVE", node_reference(snapshot, node), name)
+    return empty_start_warning(snapshot, service) + (
         remove if quorum_of(service.spec) else f"{remove}, or with a backup: {restore}"
     )
 
 
-def _to_remove(snapshot: Snapshot, node: Node) -> str:
-    remove = swarmctl("node rm {}", reference(snapshot, node))
-    demote = swarmctl("node demote {}", reference(snapshot, node))
+def _commands_to_remove_node(snapshot: Snapshot, node: Node) -> str:
+    remove = swarmctl("node rm {}", node_reference(snapshot, node))
+    demote = swarmctl("node demote {}", node_reference(snapshot, node))
     return f"{demote} && {remove}" if node.role == NODE_ROLE_MANAGER else remove
 
 
-def _volumes_beside(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData) -> list[str]:
+def _slot_volumes_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData) -> list[str]:
     """The names of the slot's volumes that are on the same node as `data`, and have no primary node.
 
     If `data` is a volume, the result includes it."""
@@ -189,29 +204,31 @@ def _directory_reference(snapshot: Snapshot, task: Task, directory: Directory) -
     return f"{directory.service.spec.name}{slot}:{directory.data.name}"
 
 
-def _to_release(references: Sequence[str]) -> str:
+def _commands_to_start_empty(references: Sequence[str]) -> str:
     return " && ".join(swarmctl("volume promote --empty {}", each) for each in references)
 
 
-def _with_data(snapshot: Snapshot, task: Task, service: Service, node: Node, *, may_move: bool) -> Iterator[str]:
+def _options_that_keep_data(
+    snapshot: Snapshot, task: Task, service: Service, node: Node, *, may_move: bool
+) -> Iterator[str]:
     """The ways to continue with the data of a node that is up."""
     if may_move:
-        yield f"elsewhere with its data: {swarmctl('service move {} NODE', _to_move(snapshot, task))}"
+        yield f"elsewhere with its data: {swarmctl('service move {} NODE', _move_reference(snapshot, task))}"
     if node.spec.availability in (AVAILABILITY_DRAIN, AVAILABILITY_PAUSE):
-        yield f"there: {swarmctl('node update --availability active {}', reference(snapshot, node))}"
-    elif allow := to_allow(service, node):
+        yield f"there: {swarmctl('node update --availability active {}', node_reference(snapshot, node))}"
+    elif allow := command_to_allow_node(service, node):
         yield f"there: {origin_of(snapshot, service.spec.labels).lasting(allow)}"
     elif not may_move:
         yield "there: make that node fit for it"
 
 
-def _named(snapshot: Snapshot, task: Task, service: Service, names: Sequence[str]) -> Iterator[str]:
+def _volume_references(snapshot: Snapshot, task: Task, service: Service, names: Sequence[str]) -> Iterator[str]:
     """Yields the arguments for `volume promote` that select these volumes of this slot, and none on another node."""
     own: dict[str, str] = {}
     for each in places_of_service(snapshot, service, names) if service.id else ():
         if each.data.slot == task.slot:
             own.setdefault(each.data.name, each.data.node_id)
-    for name, node_ids in stranded_on(snapshot, names).items():
+    for name, node_ids in stranded_nodes_by_volume(snapshot, names).items():
         yield f"{task.service_name}.{task.slot}:{name}" if own.get(name) and node_ids - {own[name]} else name
 
 
@@ -221,7 +238,7 @@ def _is_ambiguous(snapshot: Snapshot, places: Sequence[DataPlace], node_id: str)
 
 def _reuniting_commands(snapshot: Snapshot, task: Task, name: str, holder: Node, node: str) -> Iterator[str]:
     if holder.status.state == NODE_STATE_READY:
-        yield swarmctl("service move {} {}", _to_move(snapshot, task), node) + " (takes the volume along)"
+        yield swarmctl("service move {} {}", _move_reference(snapshot, task), node) + " (takes the volume along)"
     volume, empty = volume_named(snapshot, name), swarmctl("volume promote --empty --node {} {}", node, name)
     others = warn_of_dependents(snapshot, users_of(snapshot, volume))
     if quorum_using(snapshot, volume):
@@ -233,7 +250,7 @@ def _reuniting_commands(snapshot: Snapshot, task: Task, name: str, holder: Node,
     yield f"without its contents; {others}To accept that: {empty}" if others else f"without its contents: {empty}"
 
 
-def _to_move(snapshot: Snapshot, task: Task) -> str:
+def _move_reference(snapshot: Snapshot, task: Task) -> str:
     """The argument for `service move`: SERVICE.SLOT if each slot has its own volumes, and otherwise the service's
     name."""
     revision = snapshot.revisions.get(task.revision_id)

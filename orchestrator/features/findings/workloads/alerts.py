@@ -41,7 +41,7 @@ def kind_of(alert: Alert) -> OpenKind:
     return OpenKind(f"alert-{alert.name}")
 
 
-def keys_of(snapshot: Snapshot, service: Service) -> list[ReadingKey]:
+def reading_keys_of(snapshot: Snapshot, service: Service) -> list[ReadingKey]:
     """The keys of the PromQL expressions to evaluate for the service: its alerts, its latency and its autoscaling."""
     kinds: list[str] = [kind_of(alert) for alert in active_alerts(snapshot, service)]
     if not (service.removing or service.stopped):
@@ -65,13 +65,17 @@ def last_reading(snapshot: Snapshot, readings: Mapping[ReadingKey, Reading], ser
 def alert_findings(snapshot: Snapshot, readings: Mapping[ReadingKey, Reading]) -> Iterator[Finding]:
     is_monitored = has_monitoring(snapshot)
     for service in snapshot.services:
-        for found in _measured(snapshot, readings, service) if is_monitored else _unmonitored(snapshot, service):
+        for found in (
+            _reading_findings(snapshot, readings, service)
+            if is_monitored
+            else _monitoring_off_findings(snapshot, service)
+        ):
             found.from_metrics = True
             yield found
 
 
-def _unmonitored(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
-    kinds = {kind for _, kind in keys_of(snapshot, service)} - {SLOW}
+def _monitoring_off_findings(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
+    kinds = {kind for _, kind in reading_keys_of(snapshot, service)} - {SLOW}
     unused = ["alerts"] * bool(kinds - {AUTOSCALING}) + ["an autoscaling expression"] * (AUTOSCALING in kinds)
     if unused:
         problem = f"has {' and '.join(unused)} without effect, because monitoring is off"
@@ -79,9 +83,11 @@ def _unmonitored(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
         yield finding("service", service.spec.name, "no-monitoring", problem, advice, severity=NOTE)
 
 
-def _measured(snapshot: Snapshot, readings: Mapping[ReadingKey, Reading], service: Service) -> Iterator[Finding]:
+def _reading_findings(
+    snapshot: Snapshot, readings: Mapping[ReadingKey, Reading], service: Service
+) -> Iterator[Finding]:
     name = service.spec.name
-    own = {kind: last_reading(snapshot, readings, service, kind) for _, kind in keys_of(snapshot, service)}
+    own = {kind: last_reading(snapshot, readings, service, kind) for _, kind in reading_keys_of(snapshot, service)}
     for alert in active_alerts(snapshot, service):
         reading = own[kind_of(alert)]
         if since := reading.firing_since:
@@ -89,16 +95,16 @@ def _measured(snapshot: Snapshot, readings: Mapping[ReadingKey, Reading], servic
             yield finding("service", name, kind_of(alert), problem, swarmctl("service logs {}", name), since=since)
         # Many counters appear only with their first event, so a healthy service may lack one.
         severity = NOTE if reading.trouble is Trouble.NO_METRIC else WARNING
-        yield from _troubled(name, f"cannot fire its alert {alert.name}", reading, severity)
+        yield from _bad_expression_findings(name, f"cannot fire its alert {alert.name}", reading, severity)
     if AUTOSCALING in own:
-        yield from _troubled(name, "cannot scale by its expression", own[AUTOSCALING], WARNING)
+        yield from _bad_expression_findings(name, "cannot scale by its expression", own[AUTOSCALING], WARNING)
     if SLOW in own and (since := own[SLOW].firing_since):
         problem = "responds slowly: more than 5% of its requests take longer than 2.5 s"
         advice = f"`{swarmctl('dashboard')}` shows its latency and its load"
         yield finding("service", name, "slow-responses", problem, advice, since=since)
 
 
-def _troubled(name: str, effect: str, reading: Reading, severity: str) -> Iterator[Finding]:
+def _bad_expression_findings(name: str, effect: str, reading: Reading, severity: str) -> Iterator[Finding]:
     if reading.trouble and reading.seen_at - reading.troubled_since >= GRACE_PERIOD:
         cause, advice = _TROUBLES[reading.trouble]
         problem = f"{effect}: {cause.format(some_of(reading.missing))}"

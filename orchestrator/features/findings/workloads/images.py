@@ -10,47 +10,51 @@ from swarm.v1.types_pb2 import Image, ImageVariant
 
 from orchestrator.core.images import catalog
 from orchestrator.core.images.holders import can_hold
-from orchestrator.core.queries.advice import references
+from orchestrator.core.queries.advice import node_references
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.features.findings.workloads.outages import STALLED_AFTER
 
-_AGAIN = "build or push the image again, and update its services"
+_REBUILD_ADVICE = "build or push the image again, and update its services"
 
 
 def image_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Reports the problems of the swarm's images that are needed. `now` is the wall-clock time."""
-    needed = (each for each in catalog.table(snapshot) if each.used or catalog.derived_from(snapshot, each))
+    needed = (each for each in catalog.table(snapshot) if each.used or catalog.images_built_on(snapshot, each))
     for image in sorted(needed, key=lambda each: each.id):
         for variant in image.variants:
-            yield from _of_variant(snapshot, image, variant, now)
+            yield from _variant_findings(snapshot, image, variant, now)
 
 
-def _need(snapshot: Snapshot, image: Image, running: list[str]) -> str:
+def _describe_need(snapshot: Snapshot, image: Image, running: list[str]) -> str:
     """Says what needs the image, for example `service web needs`. Empty if nothing needs the image."""
     if running:
         return f"services {some_of(running)} need" if len(running) > 1 else f"service {running[0]} needs"
     if services := catalog.services_of(snapshot, image):
         return f"a rollback of {some_of([each.spec.name for each in services])} needs"
-    derived = catalog.derived_from(snapshot, image)
+    derived = catalog.images_built_on(snapshot, image)
     names = sorted({service.spec.name for each in derived for service in catalog.services_of(snapshot, each)})
     return f"the next build of {some_of(names)} needs" if names else ""
 
 
-def _of_variant(snapshot: Snapshot, image: Image, variant: ImageVariant, now: float) -> Iterator[Finding]:
+def _variant_findings(snapshot: Snapshot, image: Image, variant: ImageVariant, now: float) -> Iterator[Finding]:
     holders = catalog.live_holders(snapshot, variant)
     if len(holders) >= min(2, len(snapshot.nodes)):
         return
-    running = [each.spec.name for each in catalog.services_of(snapshot, image) if catalog.runs(snapshot, each, image)]
-    if not (need := _need(snapshot, image, running)):
+    running = [
+        each.spec.name
+        for each in catalog.services_of(snapshot, image)
+        if catalog.service_uses_image(snapshot, each, image)
+    ]
+    if not (need := _describe_need(snapshot, image, running)):
         return
-    name = f"{catalog.used_as(snapshot, image) or image.names[0].name}@{image.id[7:19]}"
+    name = f"{catalog.name_in_use(snapshot, image) or image.names[0].name}@{image.id[7:19]}"
     subject = f"for {show_platform(variant.platform)} " if image.index else ""
     others = [each for each in variant.holders if all(each.node_id != node.id for node in holders)]
     if not holders:
-        away = references(snapshot, (each.node_id for each in others if each.confirmed))
-        advice = f"bring back node {away}; or {_AGAIN}" if away else _AGAIN
+        away = node_references(snapshot, (each.node_id for each in others if each.confirmed))
+        advice = f"bring back node {away}; or {_REBUILD_ADVICE}" if away else _REBUILD_ADVICE
         problem = f"{subject}is on no ready node that keeps it, and {need} it"
         if catalog.is_only_for_rollbacks(snapshot, image):
             yield finding("image", name, "image-lost", f"{problem}; backups leave it out", "", severity=NOTE)
@@ -59,7 +63,7 @@ def _of_variant(snapshot: Snapshot, image: Image, variant: ImageVariant, now: fl
         return
     problem = f"{subject}is only on node {node_name(holders[0])}, and {need} it"
     asked = [each for each in others if not each.confirmed and can_hold(snapshot.nodes.get(each.node_id))]
-    names = references(snapshot, (each.node_id for each in asked))
+    names = node_references(snapshot, (each.node_id for each in asked))
     if asked and all(now < seconds_of(each.since) + STALLED_AFTER for each in asked):
         yield finding("image", name, "image-one-holder", f"{problem}; {names} is fetching it", "", severity=NOTE)
     elif asked:

@@ -31,17 +31,20 @@ def listener_findings(snapshot: Snapshot) -> Iterator[Finding]:
             if task is not None and task.node_id == node.id and is_serving(task):
                 by_service[task.service_id].append((task, report))
     for service in sorted(filter(None, map(snapshot.services.get, by_service)), key=lambda each: each.spec.name):
-        yield from _of_service(snapshot, service, by_service[service.id])
+        yield from _closed_port_findings(snapshot, service, by_service[service.id])
 
 
-def _of_service(snapshot: Snapshot, service: types.Service, reports: Reports) -> Iterator[Finding]:
+def _closed_port_findings(snapshot: Snapshot, service: types.Service, reports: Reports) -> Iterator[Finding]:
     """Yields at most one finding for the service, about the port that is closed in the most tasks."""
     routed = routed_service(service, snapshot.revisions.of_service(service.id))
     ingress = snapshot.networks.ingress()
     by_port: dict[tuple[int, str], list[types.ClosedTask]] = defaultdict(list)
     for task, report in sorted(reports, key=lambda pair: (seconds_of(pair[1].since), pair[0].id)):
         address = address_on(task, ingress.id) if ingress is not None else ""
-        for key in (*_closed_routes(routed, task, report, address), *_closed_published(service, task, report)):
+        for key in (
+            *_closed_route_ports(routed, task, report, address),
+            *_closed_published_ports(service, task, report),
+        ):
             by_port[key].append(report)
     if not by_port:
         return
@@ -66,7 +69,7 @@ def _of_service(snapshot: Snapshot, service: types.Service, reports: Reports) ->
     )
 
 
-def _closed_routes(
+def _closed_route_ports(
     routed: RoutedService, task: types.Task, report: types.ClosedTask, address: str
 ) -> Iterator[tuple[int, str]]:
     for route in routed.routes:
@@ -75,7 +78,9 @@ def _closed_routes(
             yield port, f"the route {route_name(route)}"
 
 
-def _closed_published(service: types.Service, task: types.Task, report: types.ClosedTask) -> Iterator[tuple[int, str]]:
+def _closed_published_ports(
+    service: types.Service, task: types.Task, report: types.ClosedTask
+) -> Iterator[tuple[int, str]]:
     ports = [*filter(is_ingress, service.published_ports), *task.host_ports]
     published = {port.target_port: port.published_port for port in ports}
     for target in closed_targets(report.listeners, tcp_targets(ports)):

@@ -42,12 +42,12 @@ def memory_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             "out-of-memory",
             f"ran out of memory on {nodes}: the kernel killed {count} of its processes, the last at "
             f"{show_time(last, '')}. " + (f"Its limit is {memory(limit)}" if limit else "It has no limit"),
-            _advice(snapshot, service, limit),
+            _memory_advice(snapshot, service, limit),
             severity=WARNING if count >= REPEATED else NOTE,
         )
 
 
-def _advice(snapshot: Snapshot, service: Service, limit: int) -> str:
+def _memory_advice(snapshot: Snapshot, service: Service, limit: int) -> str:
     name, origin = service.spec.name, origin_of(snapshot, service.spec.labels)
     if limit:
         command = swarmctl("service update --limit-memory {}m {}", -(-2 * limit >> 20), name)

@@ -19,8 +19,10 @@ from orchestrator.core.store.states import has_run, is_live, is_unready, is_want
 from orchestrator.features.findings.finding import CRITICAL, NOTE, finding
 
 STALLED_AFTER = 600.0  # seconds
-RESTART = 20.0  # seconds in which a restarted task may become ready, beyond the start period of its health check
-FIRST_START = 60.0  # seconds in which a new service with a route or a published port may be unreachable
+RESTART_GRACE_PERIOD = (
+    20.0  # seconds in which a restarted task may become ready, beyond the start period of its health check
+)
+FIRST_START_GRACE_PERIOD = 60.0  # seconds in which a new service with a route or a published port may be unreachable
 
 
 def start_timeout(service: types.Service) -> float:
@@ -34,11 +36,11 @@ def why_down(
     """Why no task runs although the controllers want one. Empty if the service is not down. `now` is the wall-clock time."""
     if counts.running or not counts.left or not counts.expected or is_job(service.spec):
         return ""
-    last = _last_run(tasks)
+    last = _newest_task_that_ran(tasks)
     if last is not None and last.status.state == types.TASK_STATE_COMPLETE and not is_server(service, tasks):
         return ""  # it is used like a job, with a restart delay
     age = now - seconds_of(service.meta.created_at)
-    if last is None and age <= (FIRST_START if is_public(service) else start_timeout(service)):
+    if last is None and age <= (FIRST_START_GRACE_PERIOD if is_public(service) else start_timeout(service)):
         return ""
     if service.waiting:
         return "it waits for another service"
@@ -53,7 +55,7 @@ def abandoned_findings(service: types.Service, tasks: Sequence[types.Task], coun
         return
     explain = swarmctl("service explain {}", name)
     if not counts.abandoned:
-        if mode_of(service).follows_nodes and not counts.desired and _last_run(tasks) is None:
+        if mode_of(service).follows_nodes and not counts.desired and _newest_task_that_ran(tasks) is None:
             yield finding("service", name, "no-node", "has no task, because no node can run it", explain, severity=NOTE)
         return
     stop = f"If it is not needed: {swarmctl('service stop {}', name)}"
@@ -75,7 +77,7 @@ def abandoned_findings(service: types.Service, tasks: Sequence[types.Task], coun
         yield finding("service", name, "down", f"is down: {why}", advice, severity=CRITICAL, since=since)
 
 
-def _last_run(tasks: Sequence[types.Task]) -> types.Task | None:
+def _newest_task_that_ran(tasks: Sequence[types.Task]) -> types.Task | None:
     return max(filter(has_run, tasks), key=lambda task: task.meta.created_index, default=None)
 
 
@@ -85,7 +87,7 @@ def unready_task(snapshot: Snapshot, service: types.Service, counts: Counts, now
     This includes a restarted task that starts too slowly. A task that starts during an update may take longer."""
     if counts.healthy >= counts.left or is_job(service.spec):
         return None
-    grace_period = RESTART + seconds_of(service.spec.task.container.health.start_period)
+    grace_period = RESTART_GRACE_PERIOD + seconds_of(service.spec.task.container.health.start_period)
     lost = set(snapshot.nodes.ids_in(types.NODE_STATE_DOWN))
     found = []
     for _, tasks in snapshot.tasks.slots(service.id):

@@ -8,7 +8,7 @@ from swarm.specs.scheduling.declarations import Quorum
 from swarm.text.advice import swarmctl
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.controllers.separation import separations
+from orchestrator.core.controllers.separation import plan_separations
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.queries.node_filters import demand_of
@@ -17,17 +17,17 @@ from orchestrator.core.scheduler.members import destination_of
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.copies import can_receive
-from orchestrator.core.volumes.homes import to_allow
+from orchestrator.core.volumes.homes import command_to_allow_node
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
 
 
 def quorum_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Warns of each quorum that has a majority on one host. `now` is the wall-clock time."""
     for quorum in all_quorums(snapshot):
-        yield from _gathered(snapshot, quorum, now)
+        yield from _majority_on_one_host_findings(snapshot, quorum, now)
 
 
-def _gathered(snapshot: Snapshot, quorum: Quorum, now: float) -> Iterator[Finding]:
+def _majority_on_one_host_findings(snapshot: Snapshot, quorum: Quorum, now: float) -> Iterator[Finding]:
     members = members_of(snapshot, quorum)
     places = [destination_of(snapshot, member) for member in members]
     for node_id, count in Counter(filter(None, places)).most_common(1):
@@ -38,8 +38,8 @@ def _gathered(snapshot: Snapshot, quorum: Quorum, now: float) -> Iterator[Findin
         advice = swarmctl("service rebalance {}", sorted({member.service.spec.name for member in there}))
         if not all(member.is_healthy for member in members):
             advice = f"when all members are healthy: {advice}"
-        elif not any(separations(snapshot, members, there, now)):
-            advice = f"{_to_make_room(snapshot, there, places)}; then: {advice}"
+        elif not any(plan_separations(snapshot, members, there, now)):
+            advice = f"{_advice_to_allow_other_nodes(snapshot, there, places)}; then: {advice}"
         yield finding(
             "service",
             name,
@@ -51,7 +51,7 @@ def _gathered(snapshot: Snapshot, quorum: Quorum, now: float) -> Iterator[Findin
         )
 
 
-def _to_make_room(snapshot: Snapshot, members: Sequence[QuorumMember], places: Sequence[str]) -> str:
+def _advice_to_allow_other_nodes(snapshot: Snapshot, members: Sequence[QuorumMember], places: Sequence[str]) -> str:
     """The advice for members that no other node can take. `places` are the nodes that have members."""
     free = sorted((node for node in snapshot.nodes if node.id not in places and can_receive(node)), key=node_name)
     for node in free:
@@ -60,6 +60,6 @@ def _to_make_room(snapshot: Snapshot, members: Sequence[QuorumMember], places: S
                 each for each in demand_of(service.spec.task).constraints if each.key in ("node.id", "node.hostname")
             )
             if not all(each.allows(node) for each in by_name):
-                allow = origin_of(snapshot, service.spec.labels).lasting(to_allow(service, node))
+                allow = origin_of(snapshot, service.spec.labels).lasting(command_to_allow_node(service, node))
                 return f"a constraint keeps them off {node_name(node)}. To remove it: {allow}"
     return "they need another active node that meets their constraints, and no shared volume"

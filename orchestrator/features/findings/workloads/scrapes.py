@@ -31,10 +31,14 @@ def scrape_findings(snapshot: Snapshot, unscraped: Mapping[str, Unscraped], now:
             continue
         seen = unscraped.get(service.id)
         if seen is not None and seen.seen_at - seen.since >= GRACE_PERIOD and now - seen.seen_at < MAX_AGE:
-            yield from _failing(snapshot, service, seen) if seen.failures else [_no_target(service, seen)]
+            yield from (
+                _failed_scrape_findings(snapshot, service, seen)
+                if seen.failures
+                else [_missing_target_finding(service, seen)]
+            )
 
 
-def _failing(snapshot: Snapshot, service: types.Service, seen: Unscraped) -> Iterator[Finding]:
+def _failed_scrape_findings(snapshot: Snapshot, service: types.Service, seen: Unscraped) -> Iterator[Finding]:
     names = {task.id: name_of_task(task) for task in scraped_tasks(snapshot, service)}
     failures = sorted((names[each.task_id], each) for each in seen.failures if each.task_id in names)
     if not failures:
@@ -51,7 +55,7 @@ def _failing(snapshot: Snapshot, service: types.Service, seen: Unscraped) -> Ite
     )
 
 
-def _no_target(service: types.Service, seen: Unscraped) -> Finding:
+def _missing_target_finding(service: types.Service, seen: Unscraped) -> Finding:
     state = "is scraped without limits, and its dashboard lacks its metrics" if seen.is_direct else "is not scraped"
     return finding(
         "service",

@@ -17,17 +17,23 @@ from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.controllers.disruption import lasting_hold
-from orchestrator.core.controllers.drains import drain_hold, without_successor
-from orchestrator.core.controllers.modes.global_mode import kept_nodes
+from orchestrator.core.controllers.disruption import find_lasting_block
+from orchestrator.core.controllers.drains import find_drain_block, tasks_without_successor
+from orchestrator.core.controllers.modes.global_mode import nodes_keeping_old_tasks
 from orchestrator.core.controllers.progress import Counts, TaskCounts
 from orchestrator.core.controllers.runs import is_skipped
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.quorums import forms_quorum
-from orchestrator.core.queries.stopping_tasks import describe_deadline, is_finishing, stop_deadline
+from orchestrator.core.queries.stopping_tasks import describe_deadline, is_slow_to_stop, stop_deadline
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused, was_rolled_back
-from orchestrator.core.services.crashes import crash_loop, has_steady_task, late_crashes, loop_began, newest_failed
+from orchestrator.core.services.crashes import (
+    crash_loop,
+    crash_loop_began_at,
+    has_steady_task,
+    late_crashes,
+    newest_failed,
+)
 from orchestrator.core.services.verdicts import crashing_release
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
@@ -36,10 +42,10 @@ from orchestrator.core.volumes import homes
 from orchestrator.core.volumes.slots import local_volumes
 from orchestrator.core.volumes.waits import remedy_of
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, finding
-from orchestrator.features.findings.stacks.releases import crashing_finding, paused_advice
-from orchestrator.features.findings.storage.majorities import of_member
-from orchestrator.features.findings.storage.replicas import split_replicas
-from orchestrator.features.findings.storage.volumes import copy_that_takes_over, has_conflict, other_contents
+from orchestrator.features.findings.stacks.releases import advice_for_paused_update, crashing_finding
+from orchestrator.features.findings.storage.majorities import add_quorum_state_if_tasks_missing
+from orchestrator.features.findings.storage.replicas import split_replica_findings
+from orchestrator.features.findings.storage.volumes import copy_that_takes_over, has_conflict, other_contents_findings
 from orchestrator.features.findings.storage.waits import advise_task
 from orchestrator.features.findings.workloads.outages import abandoned_findings, start_timeout, unready_task, why_down
 
@@ -53,29 +59,32 @@ def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) ->
     for service in sorted(snapshot.services, key=lambda service: service.spec.name):
         if not service.removing and not service.spec.task.HasField("one_off"):
             with faults.guard(STEP, kinds.SERVICE, service.id):
-                yield from (of_member(snapshot, service, each) for each in _service(snapshot, counts, service, now))
-                yield from split_replicas(snapshot, service)
+                yield from (
+                    add_quorum_state_if_tasks_missing(snapshot, service, each)
+                    for each in _task_findings(snapshot, counts, service, now)
+                )
+                yield from split_replica_findings(snapshot, service)
                 if service.stopped:
-                    yield _stopped(service)
-                if closed := _in_maintenance(service.spec):
-                    yield _maintenance(snapshot, service.spec, closed)
-                yield from _closed_paths(service.spec)
+                    yield _stopped_finding(service)
+                if closed := _routes_in_maintenance(service.spec):
+                    yield _maintenance_finding(snapshot, service.spec, closed)
+                yield from _closed_path_findings(service.spec)
                 if service.HasField("canary"):
-                    yield _canary(snapshot, counts, service, now)
+                    yield _canary_finding(snapshot, counts, service, now)
         with faults.guard(STEP, kinds.SERVICE, service.id):
-            yield from _finishing(snapshot, service, now)
+            yield from _slow_stop_findings(snapshot, service, now)
 
 
-def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:  # noqa: C901
+def _task_findings(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:  # noqa: C901
     name, found = service.spec.name, counts.of(service)
     # A slot that a drain leaves running gets one finding: it waits for its data, or it is held.
-    held = {each.task.slot for each in without_successor(snapshot, service, now)}
+    held = {each.task.slot for each in tasks_without_successor(snapshot, service, now)}
     tasks = [task for task in snapshot.tasks.of_service(service.id) if not task.canary]
     tasks = [task for task in tasks if task.slot not in held or not is_ended(task)]
     current = [task for task in tasks if not is_of_earlier_run(service, task)]
-    missing = _is_missing(found)
-    unplaced, severity = _unplaced(tasks), _severity(service, found)
-    waits_since = _oldest(unplaced)
+    missing = _lacks_tasks(found)
+    unplaced, severity = _unplaced_tasks(tasks), _severity(service, found)
+    waits_since = _earliest_creation_time(unplaced)
     loop = None if is_skipped(snapshot, service) else crash_loop(service, current, now)
     release = crashing_release(snapshot, service)
     if (loop or release) and not is_job(service.spec) and not service.stopped and not has_steady_task(tasks, now):
@@ -86,7 +95,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             name,
             "update-paused",
             f"has stopped changing: {service.update_status.message}",
-            paused_advice(snapshot, service, now),
+            advice_for_paused_update(snapshot, service, now),
             severity=severity,
             since=seconds_of(service.update_status.completed_at),
         )
@@ -99,16 +108,30 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             advice = "wait, because a copy takes over by itself; the volume's finding says when"
         if volume := next((each for each in volumes if has_conflict(snapshot, each)), None):
             where, advice = f"see the conflict of volume {volume.spec.name}", ""  # its finding has the details
-        problem, since = f"waits for its data ({_running(found)}): {where}", waits_since or _oldest([first])
+        problem, since = (
+            f"waits for its data ({_describe_running_count(found)}): {where}",
+            waits_since or _earliest_creation_time([first]),
+        )
         yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=since)
     elif release:
-        yield crashing_finding(snapshot, service, release, now, running=_running(found), severity=severity)
-    elif loop:
-        problem, advice = f"keeps failing ({_running(found)}): {loop.reason}", _advice(snapshot, service, loop.task)
-        yield finding(
-            "service", name, "crashing", problem, advice, severity=severity, since=loop_began(service, current, now)
+        yield crashing_finding(
+            snapshot, service, release, now, running=_describe_running_count(found), severity=severity
         )
-    elif (run := _last_ended(service)) is not None and run.failed:
+    elif loop:
+        problem, advice = (
+            f"keeps failing ({_describe_running_count(found)}): {loop.reason}",
+            _advice_for_failed_task(snapshot, service, loop.task),
+        )
+        yield finding(
+            "service",
+            name,
+            "crashing",
+            problem,
+            advice,
+            severity=severity,
+            since=crash_loop_began_at(service, current, now),
+        )
+    elif (run := _last_ended_run(service)) is not None and run.failed:
         reason = "it exceeded the job's timeout" if run.timed_out else counts.problem(service)
         yield finding(
             "service",
@@ -123,37 +146,41 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             "service",
             name,
             "lacks-tasks",
-            f"lacks tasks ({_running(found)}): {reason}",
-            swarmctl("service explain {}", name) if unplaced else _advice(snapshot, service, newest_failed(tasks)),
+            f"lacks tasks ({_describe_running_count(found)}): {reason}",
+            swarmctl("service explain {}", name)
+            if unplaced
+            else _advice_for_failed_task(snapshot, service, newest_failed(tasks)),
             severity=severity,
             since=waits_since,
         )
     else:
-        yield from _progress(snapshot, service, tasks, found, now)
+        yield from _progress_findings(snapshot, service, tasks, found, now)
     yield from abandoned_findings(service, tasks, found)
     may_be_held = found.healthy < found.left or service.spec.mode.HasField("global")  # `left` omits drained nodes
     may_be_held = may_be_held or forms_quorum(snapshot, service)
-    if hold := (held and drain_hold(snapshot, service, now)) or (may_be_held and lasting_hold(snapshot, service, now)):
+    if hold := (held and find_drain_block(snapshot, service, now)) or (
+        may_be_held and find_lasting_block(snapshot, service, now)
+    ):
         yield finding("service", name, "held", f"waits: {hold.reason}", hold.advice)
-    yield from _history(snapshot, service, tasks, now)
+    yield from _recent_event_findings(snapshot, service, tasks, now)
 
 
-def _progress(
+def _progress_findings(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: Counts, now: float
 ) -> Iterator[Finding]:
     """Reports a service that is stalled, down, not ready or still starting, although its tasks have not failed."""
-    name, missing, unplaced = service.spec.name, _is_missing(found), _unplaced(tasks)
+    name, missing, unplaced = service.spec.name, _lacks_tasks(found), _unplaced_tasks(tasks)
     reason = stall_reason(snapshot, service, now) if missing or _is_updating(service) else ""
-    lacks_node = bool(unplaced or (reason and kept_nodes(snapshot, service)))
+    lacks_node = bool(unplaced or (reason and nodes_keeping_old_tasks(snapshot, service)))
     advice = swarmctl("service explain {}", name) if lacks_node else swarmctl("service ps {}", name)
     starting = (task for task in tasks if task.status.state == types.TASK_STATE_STARTING and is_live(task))
     if service.update_status.state == types.UPDATE_STATE_UPDATING and any(map(has_no_start_timeout, starting)):
         logs = swarmctl("service logs {}", name)
-        advice = f"{logs}; if it is not converting its data, {paused_advice(snapshot, service, now)}"
-    since = _oldest(unplaced)
+        advice = f"{logs}; if it is not converting its data, {advice_for_paused_update(snapshot, service, now)}"
+    since = _earliest_creation_time(unplaced)
     if reason and (lacks_node or _is_stalled(service, tasks, now)):
         verb = "cannot continue its update" if _is_updating(service) else "does not start"
-        problem = f"{verb} ({_running(found)}): {reason}"
+        problem = f"{verb} ({_describe_running_count(found)}): {reason}"
         yield finding("service", name, "stalled", problem, advice, severity=_severity(service, found), since=since)
     elif why := why_down(snapshot, service, tasks, found, now):
         yield finding("service", name, "down", f"is down: {why}", advice, severity=CRITICAL)
@@ -163,24 +190,31 @@ def _progress(
         advice = swarmctl("service logs {}", name)
         yield finding("service", name, "not-ready", problem, advice, severity=_severity(service, found))
     elif reason:
-        yield finding("service", name, "starting", f"is starting ({_running(found)}): {reason}", advice, severity=NOTE)
+        yield finding(
+            "service",
+            name,
+            "starting",
+            f"is starting ({_describe_running_count(found)}): {reason}",
+            advice,
+            severity=NOTE,
+        )
     elif missing and not is_job(service.spec):  # a job may wait for its time, or run a few tasks at a time
-        waits = "waits for another service" if service.waiting else f"is starting ({_running(found)})"
+        waits = "waits for another service" if service.waiting else f"is starting ({_describe_running_count(found)})"
         yield finding("service", name, "starting", waits, advice, severity=NOTE)
 
 
-def _is_missing(found: Counts) -> bool:
+def _lacks_tasks(found: Counts) -> bool:
     """Whether fewer tasks run than the controllers try to run.
 
     `abandoned_findings` reports the missing tasks that the controllers will not start."""
     return found.running < min(found.left, found.expected)
 
 
-def _unplaced(tasks: Sequence[types.Task]) -> list[types.Task]:
+def _unplaced_tasks(tasks: Sequence[types.Task]) -> list[types.Task]:
     return [task for task in tasks if is_live(task) and task.status.state == types.TASK_STATE_PENDING]
 
 
-def _oldest(tasks: Sequence[types.Task]) -> float:
+def _earliest_creation_time(tasks: Sequence[types.Task]) -> float:
     return min((seconds_of(task.meta.created_at) for task in tasks), default=0.0)
 
 
@@ -188,12 +222,12 @@ def _severity(service: types.Service, found: Counts) -> str:
     return CRITICAL if found.left and not found.healthy and not is_job(service.spec) else WARNING
 
 
-def _finishing(snapshot: Snapshot, service: types.Service, now: float) -> Iterator[Finding]:
+def _slow_stop_findings(snapshot: Snapshot, service: types.Service, now: float) -> Iterator[Finding]:
     """Reports old tasks that take long to stop, with the latest deadline.
 
     Sidecars are omitted, because they only wait for their main task."""
     name, tasks = service.spec.name, snapshot.tasks.of_service(service.id)
-    if old := [task for task in tasks if is_finishing(snapshot, task, now) and not task.partner_id]:
+    if old := [task for task in tasks if is_slow_to_stop(snapshot, task, now) and not task.partner_id]:
         last = max(old, key=lambda task: stop_deadline(snapshot, task))
         what = (
             "an old task that is finishing its" if len(old) == 1 else f"{len(old)} old tasks that are finishing their"
@@ -203,7 +237,7 @@ def _finishing(snapshot: Snapshot, service: types.Service, now: float) -> Iterat
         yield finding("service", name, "finishing", problem, swarmctl("service logs {}", name), severity=NOTE)
 
 
-def _stopped(service: types.Service) -> Finding:
+def _stopped_finding(service: types.Service) -> Finding:
     name = service.spec.name
     if service.restore_stop.stack:  # the stack has a finding of its own
         return finding("service", name, "stopped", "is stopped for the restore of its stack", "", severity=NOTE)
@@ -212,12 +246,12 @@ def _stopped(service: types.Service) -> Finding:
     return finding("service", name, "stopped", "is stopped", swarmctl("service start {}", name), severity=NOTE)
 
 
-def _in_maintenance(spec: types.ServiceSpec) -> list[str]:
+def _routes_in_maintenance(spec: types.ServiceSpec) -> list[str]:
     routes = open_routes(spec)
     return [route_name(each) for each in routes if each.maintenance or (spec.maintenance and not each.redirect)]
 
 
-def _closed_paths(spec: types.ServiceSpec) -> Iterator[Finding]:
+def _closed_path_findings(spec: types.ServiceSpec) -> Iterator[Finding]:
     if closed := list(filter(is_closed, spec.routes)):
         problem = (
             f"answers 503 at {some_of([route_name(each) for each in closed])}, in place of a guarded route that is gone"
@@ -226,7 +260,7 @@ def _closed_paths(spec: types.ServiceSpec) -> Iterator[Finding]:
         yield finding("service", spec.name, "closed-path", problem, advice, severity=NOTE)
 
 
-def _maintenance(snapshot: Snapshot, spec: types.ServiceSpec, routes: Sequence[str]) -> Finding:
+def _maintenance_finding(snapshot: Snapshot, spec: types.ServiceSpec, routes: Sequence[str]) -> Finding:
     advice = origin_of(snapshot, spec.labels).lasting("remove the option maintenance from the route")
     if spec.maintenance:
         advice = swarmctl("service update --no-maintenance {}", spec.name)
@@ -234,7 +268,7 @@ def _maintenance(snapshot: Snapshot, spec: types.ServiceSpec, routes: Sequence[s
     return finding("service", spec.name, "maintenance", problem, advice, severity=NOTE)
 
 
-def _canary(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Finding:
+def _canary_finding(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Finding:
     """The finding for a service with a canary. A canary waits for a decision, so it is always worth a note."""
     name, canary = service.spec.name, service.canary
     what, since = f"has a canary of revision {canary.revision}", seconds_of(canary.started_at)
@@ -249,7 +283,9 @@ def _canary(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now:
     return finding("service", name, "canary", problem, advice, severity=NOTE, since=since)
 
 
-def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float) -> Iterator[Finding]:
+def _recent_event_findings(
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float
+) -> Iterator[Finding]:
     """Reports recent restarts, a recent rollback, and data that the service has left on other nodes."""
     name, update = service.spec.name, service.update_status
     if again := late_crashes(service, tasks, now):
@@ -271,13 +307,13 @@ def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.T
             name,
             "rolled-back",
             "runs its previous version, because the update failed" + (f": {update.reason}" if update.reason else ""),
-            _after_rollback(snapshot, service),
+            _advice_after_rollback(snapshot, service),
             since=since,
         )
-    yield from _left_data(snapshot, service, tasks, now)
+    yield from _left_data_findings(snapshot, service, tasks, now)
 
 
-def _after_rollback(snapshot: Snapshot, service: types.Service) -> str:
+def _advice_after_rollback(snapshot: Snapshot, service: types.Service) -> str:
     """The advice for a service whose update was rolled back."""
     origin, stay = origin_of(snapshot, service.spec.labels), swarmctl("service update {}", service.spec.name)
     if rotation := _rotation_to_repeat(snapshot, service):
@@ -306,7 +342,7 @@ def _file_ids(task: types.TaskSpec) -> dict[str, str]:
     return secrets | {swarmctl("config update {} FILE", each.name): each.id for each in configs_of(task)}
 
 
-def _left_data(
+def _left_data_findings(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float
 ) -> Iterator[Finding]:
     """Reports volumes of a single-replica service that also exist on other nodes, if its task started recently."""
@@ -324,15 +360,15 @@ def _left_data(
     current = ran[-1]
     if is_live(current) and now - seconds_of(current.status.running_since) < MOVED_FOR:
         for volume in named:
-            yield from other_contents(snapshot, volume, current.node_id)
+            yield from other_contents_findings(snapshot, volume, current.node_id)
 
 
-def _running(counts: Counts) -> str:
+def _describe_running_count(counts: Counts) -> str:
     ready = f", {counts.healthy} ready" if counts.healthy < counts.running else ""
     return f"{counts.running} of {counts.desired} running{ready}"
 
 
-def _last_ended(service: types.Service) -> types.JobRun | None:
+def _last_ended_run(service: types.Service) -> types.JobRun | None:
     """The job's last finished run, ignoring runs that another run replaced. None if there is none."""
     return next((run for run in reversed(service.runs) if run.HasField("ended_at") and not run.replaced), None)
 
@@ -352,7 +388,7 @@ def _is_stalled(service: types.Service, tasks: Sequence[types.Task], now: float)
     )
 
 
-def _advice(snapshot: Snapshot, service: types.Service, failed: types.Task | None) -> str:
+def _advice_for_failed_task(snapshot: Snapshot, service: types.Service, failed: types.Task | None) -> str:
     """The advice for a failed task. A rejected task has no logs, so its advice depends on the cause."""
     name = service.spec.name
     if failed is None or failed.status.state != types.TASK_STATE_REJECTED:

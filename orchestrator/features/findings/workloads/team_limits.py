@@ -19,7 +19,7 @@ from orchestrator.core.store.states import is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, finding
 
-NAMED = 3  # destinations
+MAX_NAMED = 3  # destinations
 FULL = 0.98  # of a limit; a write fails before the last byte is used
 _DESTINATION = re.compile(r"[0-9]{1,3}(\.[0-9]{1,3}){3}:[0-9]{1,5}")  # one port of one address, and never a subnet
 
@@ -29,7 +29,7 @@ type Reports = list[tuple[types.Node, types.LimitReport]]
 def team_limit_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if not snapshot.teams:
         return
-    yield from _unlimited(snapshot.cluster)
+    yield from _no_limits_findings(snapshot.cluster)
     reports: dict[str, Reports] = defaultdict(list)
     for node in snapshot.nodes:
         if node.status.state != types.NODE_STATE_DOWN:
@@ -38,20 +38,22 @@ def team_limit_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for service in sorted(snapshot.services, key=lambda each: each.spec.name):
         if (team := snapshot.teams.owner_of(service.spec.name)) is None:
             continue
-        own = sorted(_of_its_nodes(snapshot, service, reports[service.id]), key=lambda pair: node_name(pair[0]))
-        yield from (_large_volume(team.spec, service, *pair) for pair in own if pair[1].volume)
+        own = sorted(
+            _reports_from_service_nodes(snapshot, service, reports[service.id]), key=lambda pair: node_name(pair[0])
+        )
+        yield from (_large_volume_finding(team.spec, service, *pair) for pair in own if pair[1].volume)
         if refused := {_destination(snapshot, report) for _, report in own if _DESTINATION.fullmatch(report.refused)}:
-            yield _refused(team.spec, service, sorted(refused))
-        yield from _misplaced(snapshot, team.spec, service)
+            yield _refused_egress_finding(team.spec, service, sorted(refused))
+        yield from _misplaced_task_findings(snapshot, team.spec, service)
 
 
-def _of_its_nodes(snapshot: Snapshot, service: types.Service, reports: Reports) -> Reports:
+def _reports_from_service_nodes(snapshot: Snapshot, service: types.Service, reports: Reports) -> Reports:
     """The reports of the nodes that were given a task of the service."""
     node_ids = {task.node_id for task in snapshot.tasks.of_service(service.id)} if reports else set()
     return [(node, report) for node, report in reports if node.id in node_ids]
 
 
-def _unlimited(cluster: types.Cluster | None) -> Iterator[Finding]:
+def _no_limits_findings(cluster: types.Cluster | None) -> Iterator[Finding]:
     if cluster and not cluster.spec.HasField("team_limits"):
         yield finding(
             "swarm",
@@ -71,11 +73,11 @@ def _destination(snapshot: Snapshot, report: types.LimitReport) -> str:
     return f"{HOST}:{port}" if is_gateway else report.refused
 
 
-def _refused(team: TeamSpec, service: types.Service, destinations: list[str]) -> Finding:
+def _refused_egress_finding(team: TeamSpec, service: types.Service, destinations: list[str]) -> Finding:
     """The finding for a service whose connections were refused.
 
     It is only a note, because the service may work without them."""
-    allow = swarmctl("team update --allow-add egress={} {}", destinations[:NAMED], team.name)
+    allow = swarmctl("team update --allow-add egress={} {}", destinations[:MAX_NAMED], team.name)
     return finding(
         "service",
         service.spec.name,
@@ -86,7 +88,9 @@ def _refused(team: TeamSpec, service: types.Service, destinations: list[str]) ->
     )
 
 
-def _large_volume(team: TeamSpec, service: types.Service, node: types.Node, report: types.LimitReport) -> Finding:
+def _large_volume_finding(
+    team: TeamSpec, service: types.Service, node: types.Node, report: types.LimitReport
+) -> Finding:
     sizes = f"{wording.memory(report.size_bytes)} of {wording.memory(report.limit_bytes)} on {node_name(node)}"
     is_full = report.size_bytes >= report.limit_bytes * FULL
     state = "is nearly at"
@@ -105,7 +109,7 @@ def _large_volume(team: TeamSpec, service: types.Service, node: types.Node, repo
     )
 
 
-def _misplaced(snapshot: Snapshot, team: TeamSpec, service: types.Service) -> Iterator[Finding]:
+def _misplaced_task_findings(snapshot: Snapshot, team: TeamSpec, service: types.Service) -> Iterator[Finding]:
     """Reports tasks on nodes that their team's constraints exclude.
 
     As with the service's own constraints, the swarm does not move a running task."""

@@ -10,7 +10,7 @@ import tempfile
 from swarm.v1.acme_pb2 import AcmeJob, AcmeResults
 
 from orchestrator.features.https.client import trust
-from orchestrator.features.https.client.jobs import results_of
+from orchestrator.features.https.client.jobs import run_acme_job
 
 LIFETIME = 3600  # seconds; only reached if the leader died, because it ends a job earlier
 
@@ -23,7 +23,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as cache, contextlib.redirect_stdout(sys.stderr):
         # Without these, lexicon downloads the list of public suffixes into the home directory.
         os.environ.update(TLDEXTRACT_PUBLIC_SUFFIX_LIST_URLS="", TLDEXTRACT_CACHE_PATH=cache)
-        results = results_of(job)
+        results = run_acme_job(job)
     sys.stdout.buffer.write(AcmeResults(domains=results).SerializeToString())
 
 

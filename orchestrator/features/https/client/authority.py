@@ -39,7 +39,7 @@ def order(job: AcmeJob, domain: str, *, by_dns: bool = False) -> Issued:
 
     Raises Problem."""
     key = ec.generate_private_key(ec.SECP256R1())
-    with _connected(job, by_dns=by_dns) as client, contextlib.ExitStack() as records:
+    with _acme_client(job, by_dns=by_dns) as client, contextlib.ExitStack() as records:
         _log_in(client, job.spec.email)
         placed = client.new_order(crypto_util.make_csr(key_pem(key), [domain]))
         wanted = challenges.DNS01 if by_dns else challenges.HTTP01
@@ -52,7 +52,7 @@ def order(job: AcmeJob, domain: str, *, by_dns: bool = False) -> Issued:
                 raise failure(ORDER_FAILED, f"the authority does not offer the challenge {wanted.typ}")
             response, proof = challenge.response_and_validation(client.net.key)
             if by_dns:  # for HTTP-01, the proxies derive the proof from the request
-                records.enter_context(dns_provider.published(job, domain, proof))
+                records.enter_context(dns_provider.publish_txt_record(job, domain, proof))
             if challenge.status == messages.STATUS_PENDING:  # else a former leader has answered it
                 client.answer_challenge(challenge, response)
         chain = client.poll_and_finalize(placed, datetime.datetime.now() + ISSUE_TIMEOUT).fullchain_pem.encode()
@@ -69,7 +69,7 @@ def suggested_renewals(job: AcmeJob, domains: Iterable[str]) -> dict[str, float]
     certificate's validity."""
     issued, suggested = [domain for domain in domains if job.chains[domain]], {}
     if issued:
-        with contextlib.suppress(Problem), _connected(job) as client:
+        with contextlib.suppress(Problem), _acme_client(job) as client:
             for domain in issued:
                 if at := client.renewal_time(job.chains[domain])[0]:
                     suggested[domain] = at.timestamp()
@@ -95,7 +95,7 @@ def _log_in(client: ClientV2, email: str) -> None:
 
 
 @contextlib.contextmanager
-def _connected(job: AcmeJob, *, by_dns: bool = False) -> Iterator[ClientV2]:
+def _acme_client(job: AcmeJob, *, by_dns: bool = False) -> Iterator[ClientV2]:
     """Yields a client for the job's ACME authority. Turns the errors of the block into a Problem."""
     key = JWKEC(key=load_pem_private_key(job.account_key_pem, None))
     network = ClientNetwork(key, alg=ES256, user_agent=f"swarmctl/{VERSION}", timeout=REQUEST_TIMEOUT)

@@ -26,7 +26,9 @@ from orchestrator.features.https.orders import DEAD_ADDRESS, DNS_RECORD
 TIMEOUT = 5.0  # seconds
 MAX_ADDRESSES = 8  # of each type
 MAX_REDIRECTS = 10
-ANYWAY = "if only the leader cannot reach it, as behind some NAT routers: " + swarmctl("swarm update --no-acme-check")
+SKIP_CHECK_ADVICE = "if only the leader cannot reach it, as behind some NAT routers: " + swarmctl(
+    "swarm update --no-acme-check"
+)
 _BY_DNS = "name a DNS provider with " + swarmctl("swarm update --acme-dns-secret SECRET")
 _TYPES = ("A", "AAAA")
 _NO_IPV6 = (errno.ENETUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
@@ -51,8 +53,10 @@ def check_domain(job: AcmeJob, domain: str) -> str:
         return _check_addresses(job, domain, cached)
     except Problem:
         with contextlib.suppress(DNSException):
-            name = lookups.canonical(job, domain)
-            fresh = [address for type_ in _TYPES for address in lookups.fresh(job, name, type_)[:MAX_ADDRESSES]]
+            name = lookups.canonical_name(job, domain)
+            fresh = [
+                address for type_ in _TYPES for address in lookups.ask_name_servers(job, name, type_)[:MAX_ADDRESSES]
+            ]
             if fresh and fresh != cached:
                 return _check_addresses(job, domain, fresh)
         raise
@@ -60,7 +64,7 @@ def check_domain(job: AcmeJob, domain: str) -> str:
 
 def _addresses(job: AcmeJob, name: str) -> list[str]:
     try:
-        return [address for type_ in _TYPES for address in lookups.cached(job, name, type_)[:MAX_ADDRESSES]]
+        return [address for type_ in _TYPES for address in lookups.ask_resolver(job, name, type_)[:MAX_ADDRESSES]]
     except DNSException as error:  # its text has timings, so each check would store a new one
         advice = (
             f"check the domain's name servers; {swarmctl('swarm update --acme-resolver IP')} chooses another resolver"
@@ -68,7 +72,7 @@ def _addresses(job: AcmeJob, name: str) -> list[str]:
         raise Problem(DNS_RECORD, f"the lookup of {name} failed", advice) from error
 
 
-def _usable(job: AcmeJob, addresses: list[str]) -> list[str]:
+def _usable_addresses(job: AcmeJob, addresses: list[str]) -> list[str]:
     """The addresses that the authority can reach: Let's Encrypt reaches no private ones.
 
     Another authority may be in a private network, even if its name is public."""
@@ -76,7 +80,7 @@ def _usable(job: AcmeJob, addresses: list[str]) -> list[str]:
     return [address for address in addresses if not (is_public and is_private(address))]
 
 
-def _record(address: str) -> str:
+def _describe_record(address: str) -> str:
     return f"its {'AAAA' if ':' in address else 'A'} record leads to {address}"
 
 
@@ -84,8 +88,8 @@ def _check_addresses(job: AcmeJob, domain: str, addresses: list[str]) -> str:
     if not addresses:
         advice = f"add an A record for {domain} with the public address of each proxy node"
         raise Problem(DNS_RECORD, "DNS has no A or AAAA record for it", advice)
-    if not (usable := _usable(job, addresses)):
-        problem = f"{_record(addresses[0])}, a private address that Let's Encrypt does not use"
+    if not (usable := _usable_addresses(job, addresses)):
+        problem = f"{_describe_record(addresses[0])}, a private address that Let's Encrypt does not use"
         advice = f"use a public address, or {_BY_DNS}; if the internet sees other records, set --acme-resolver IP"
         raise Problem(DNS_RECORD, problem, advice)
     reached, unchecked, closed = False, "", ""
@@ -97,11 +101,17 @@ def _check_addresses(job: AcmeJob, domain: str, addresses: list[str]) -> str:
             if ":" in address and error.errno in _NO_IPV6:
                 unchecked = unchecked or address
             else:
-                closed = closed or f"{_record(address)}, where port 80 does not answer ({reason(error).lower()})"
+                closed = (
+                    closed or f"{_describe_record(address)}, where port 80 does not answer ({reason(error).lower()})"
+                )
     if closed and reached:
-        raise Problem(DEAD_ADDRESS, closed, f"correct or remove that record, or open the port there; {ANYWAY}")
+        raise Problem(
+            DEAD_ADDRESS, closed, f"correct or remove that record, or open the port there; {SKIP_CHECK_ADVICE}"
+        )
     if closed:
-        raise Problem("port-closed", closed, f"check the record, and open port 80 in all firewalls; {ANYWAY}")
+        raise Problem(
+            "port-closed", closed, f"check the record, and open port 80 in all firewalls; {SKIP_CHECK_ADVICE}"
+        )
     return unchecked
 
 
@@ -109,22 +119,24 @@ def _check_address(job: AcmeJob, domain: str, address: str) -> None:
     """Raises OSError if its port 80 does not answer, and Problem for a wrong answer."""
     token = secrets.token_urlsafe(32)
     url = f"http://{domain}{CHALLENGE_PATH}/{token}"
-    advice = f"point the record to a proxy node, or let that server forward {CHALLENGE_PATH}/; {ANYWAY}"
+    advice = f"point the record to a proxy node, or let that server forward {CHALLENGE_PATH}/; {SKIP_CHECK_ADVICE}"
     response = _get(job, url, address)
     try:
-        response = _follow(job, url, address, response)
+        response = _follow_redirects(job, url, address, response)
     except (OSError, ValueError) as error:
         why = reason(error).replace(token, "TOKEN")  # or each check would store a new text
-        raise Problem(DNS_RECORD, f"{_record(address)}, whose redirect fails ({why})", advice) from error
+        raise Problem(DNS_RECORD, f"{_describe_record(address)}, whose redirect fails ({why})", advice) from error
     if response.status == _INVALID_ORIGIN_CERTIFICATE:
         problem = "Cloudflare sends the challenge with TLS, and refuses the proxy's current certificate (error 526)"
         raise Problem(DNS_RECORD, problem, f'turn off "Always Use HTTPS", as the proxy redirects itself; or {_BY_DNS}')
     if response.body.strip() != f"{token}.{job.thumbprint}".encode():
         status = f"HTTP {response.status}" if response.status else "not HTTP"
-        raise Problem(DNS_RECORD, f"{_record(address)}, where a server outside this swarm answers ({status})", advice)
+        raise Problem(
+            DNS_RECORD, f"{_describe_record(address)}, where a server outside this swarm answers ({status})", advice
+        )
 
 
-def _follow(job: AcmeJob, url: str, address: str, response: _Response) -> _Response:
+def _follow_redirects(job: AcmeJob, url: str, address: str, response: _Response) -> _Response:
     """The response after all redirects. Raises OSError, and ValueError for a redirect that the authority would refuse."""
     followed, ports = 0, _ports(job)
     while response.status in _REDIRECTS:
@@ -135,7 +147,7 @@ def _follow(job: AcmeJob, url: str, address: str, response: _Response) -> _Respo
         if target.scheme not in ports or target.port not in (None, *ports.values()) or not target.hostname:
             raise ValueError(f"the authority does not follow it to {target.scheme}://{target.netloc}")
         if target.hostname != previous:
-            if not (addresses := _usable(job, _addresses(job, target.hostname))):
+            if not (addresses := _usable_addresses(job, _addresses(job, target.hostname))):
                 raise ValueError(f"{target.hostname} has no address that the authority uses")
             address = addresses[0]
         response = _get(job, url, address)

@@ -43,7 +43,7 @@ def check_zone(job: AcmeJob, domain: str) -> None:
     """Logs in to the provider, and reads the zone that would get the record. Raises Problem."""
     name = _record_name(job, domain)
     client = _client(job, name)
-    with _calling(job, "gives no access to the zone"), client as records:
+    with _provider_errors_as_problems(job, "gives no access to the zone"), client as records:
         records.list_records("TXT", name)
 
 
@@ -55,8 +55,11 @@ def _record_name(job: AcmeJob, domain: str) -> str:
     parent = domain.removeprefix(WILDCARD)
     name = f"{_LABEL}.{parent}"
     with contextlib.suppress(DNSException):  # the authority may still see the record
-        if lookups.fresh(job, name, "CNAME") not in ([], lookups.fresh(job, f"_swarm-unused.{parent}", "CNAME")):
-            return lookups.canonical(job, name)
+        if lookups.ask_name_servers(job, name, "CNAME") not in (
+            [],
+            lookups.ask_name_servers(job, f"_swarm-unused.{parent}", "CNAME"),
+        ):
+            return lookups.canonical_name(job, name)
     return name
 
 
@@ -72,7 +75,7 @@ def _client(job: AcmeJob, name: str, default_ttl: int | None = None, like: Recor
         problem = (
             f"the provider in the secret {job.spec.dns_secret} is not known, or needs a library that is not included"
         )
-        raise Problem(KIND, problem, _correct(job)) from error
+        raise Problem(KIND, problem, _settings_advice(job)) from error
     options = _options(job, client, settings)
     ttl = options.pop("ttl") or default_ttl
     if like is not None:
@@ -103,7 +106,7 @@ def _options(job: AcmeJob, client: Client, settings: dict[str, str]) -> dict[str
         except InvalidArgument, ValueError:
             wanted = "true or false" if isinstance(flag.default, bool) else "a number"
             problem = f"{flag.dest} in the secret {job.spec.dns_secret} must be {wanted}"
-            raise Problem(KIND, problem, _correct(job)) from None
+            raise Problem(KIND, problem, _settings_advice(job)) from None
     return options
 
 
@@ -112,7 +115,7 @@ def _refuse_zone_with_mail(job: AcmeJob, zone: str) -> None:
 
     At Namecheap, lexicon replaces all records of the zone, and leaves out its mail setting."""
     with contextlib.suppress(DNSException):
-        if not lookups.fresh(job, zone, "MX"):
+        if not lookups.ask_name_servers(job, zone, "MX"):
             return
     advice = f"point {_LABEL} with a CNAME to a zone without mail, or to one at another provider"
     raise Problem(KIND, f"a change at Namecheap could delete the MX records of {zone}", advice)
@@ -137,31 +140,31 @@ def _settings(job: AcmeJob) -> dict[str, str]:
         )  # comments may have any bytes
         settings = {key.lower().lstrip("-").replace("-", "_"): value.text for _, key, value in found}
     except InvalidArgument as error:
-        raise Problem(KIND, f"{problem}: {error}", _correct(job)) from None
+        raise Problem(KIND, f"{problem}: {error}", _settings_advice(job)) from None
     if any(map(has_invalid_bytes, settings.values())):
-        raise Problem(KIND, f"a value in the secret {job.spec.dns_secret} is not valid UTF-8", _correct(job))
+        raise Problem(KIND, f"a value in the secret {job.spec.dns_secret} is not valid UTF-8", _settings_advice(job))
     if not settings.get("provider"):
-        raise Problem(KIND, problem, _correct(job))
+        raise Problem(KIND, problem, _settings_advice(job))
     return settings
 
 
-def _correct(job: AcmeJob) -> str:
+def _settings_advice(job: AcmeJob) -> str:
     return f"check the provider's settings; {swarmctl('secret update {} FILE', job.spec.dns_secret)} changes them"
 
 
 @contextlib.contextmanager
-def published(job: AcmeJob, domain: str, value: str) -> Iterator[None]:
+def publish_txt_record(job: AcmeJob, domain: str, value: str) -> Iterator[None]:
     """Publishes the domain's TXT record for DNS-01, waits for the name servers to have it, and deletes it after the
     block.
 
     Raises Problem."""
     name = _record_name(job, domain)
     client = _client(job, name)
-    with _calling(job, "did not create the TXT record"), client as records:
+    with _provider_errors_as_problems(job, "did not create the TXT record"), client as records:
         if records.create_record("TXT", name, value) is False:  # some providers return None for a success
             raise RuntimeError("it gave no reason")
     try:
-        _wait_for(job, name, value)
+        _wait_for_propagation(job, name, value)
         yield
     finally:
         with contextlib.suppress(Exception), client as records:  # a record that stays does no harm
@@ -185,39 +188,39 @@ def _update_type(job: AcmeJob, name: str, type_: str, healthy: list[str]) -> Ite
     attributes, such as the TTL. Each record is identified by its content, because lexicon's other ways to change a
     record can hit the name's other records."""
     try:
-        current = _listed(job, name, type_)
+        current = _list_address_records(job, name, type_)
         missing = [address for address in healthy if address not in current]
         for address in missing:
             try:
-                with _addresses_of(job, name, like=next(iter(current.values()), None)) as (provider, label):
+                with _provider_session(job, name, like=next(iter(current.values()), None)) as (provider, label):
                     _create(provider, type_, label, address)
             except Problem as problem:  # the record of a dead host must go anyway
                 yield problem
         if missing:
-            current = _listed(job, name, type_)
+            current = _list_address_records(job, name, type_)
         if current.keys() & healthy:
             for address in sorted(current.keys() & job.records.unwanted):
-                with _addresses_of(job, name) as (provider, label):
+                with _provider_session(job, name) as (provider, label):
                     if provider.delete_record(None, type_, label, current[address]["content"]) is False:
                         raise RuntimeError(f"it did not delete {address}")
         if absent := [address for address in healthy if address not in current]:
-            yield Problem(KIND, f"the DNS provider does not list {absent[0]} after it was added", _correct(job))
+            yield Problem(KIND, f"the DNS provider does not list {absent[0]} after it was added", _settings_advice(job))
     except Problem as problem:
         yield problem
 
 
 @contextlib.contextmanager
-def _addresses_of(job: AcmeJob, name: str, like: Record | None = None) -> Iterator[tuple[Provider, str]]:
+def _provider_session(job: AcmeJob, name: str, like: Record | None = None) -> Iterator[tuple[Provider, str]]:
     """Logs in. Yields the provider, and its spelling of the name. Raises Problem."""
     client = _client(job, name, ADDRESS_TTL, like)
-    with _calling(job, "did not update them"), client as records:
+    with _provider_errors_as_problems(job, "did not update them"), client as records:
         is_at = client.provider_name in _APEX_IS_AT and name == records.provider.domain
         yield records.provider, "@" if is_at else name
 
 
-def _listed(job: AcmeJob, name: str, type_: str) -> dict[str, Record]:
+def _list_address_records(job: AcmeJob, name: str, type_: str) -> dict[str, Record]:
     """The name's records of this type, by address."""
-    with _addresses_of(job, name) as (provider, label):
+    with _provider_session(job, name) as (provider, label):
         found = provider.list_records(type_, label)
         return {str(ip_address(each["content"])): each for each in found if each["type"] == type_}
 
@@ -235,7 +238,7 @@ def _create(provider: Provider, type_: str, name: str, address: str) -> None:
 
 
 @contextlib.contextmanager
-def _calling(job: AcmeJob, failure: str) -> Iterator[None]:
+def _provider_errors_as_problems(job: AcmeJob, failure: str) -> Iterator[None]:
     """Turns all errors of the block into a Problem.
 
     Of the provider's response it quotes only the error messages, because the response may contain tokens."""
@@ -245,7 +248,7 @@ def _calling(job: AcmeJob, failure: str) -> Iterator[None]:
         body = getattr(getattr(error, "response", None), "text", "")
         texts = (str(error) or type(error).__name__, *_EXPLANATION.findall(body))
         shown = ": ".join(_without_credentials(job, text.replace("\\/", "/")) for text in texts)
-        raise Problem(KIND, f"the DNS provider {failure}: {shown}", _correct(job)) from error
+        raise Problem(KIND, f"the DNS provider {failure}: {shown}", _settings_advice(job)) from error
 
 
 def _without_credentials(job: AcmeJob, text: str) -> str:
@@ -258,7 +261,7 @@ def _without_credentials(job: AcmeJob, text: str) -> str:
     return text
 
 
-def _wait_for(job: AcmeJob, name: str, value: str) -> None:
+def _wait_for_propagation(job: AcmeJob, name: str, value: str) -> None:
     deadline = time.monotonic() + PROPAGATION_TIMEOUT
     while time.monotonic() < deadline:
         with contextlib.suppress(DNSException):

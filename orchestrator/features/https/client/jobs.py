@@ -17,7 +17,7 @@ from orchestrator.features.https.orders import DEAD_ADDRESS
 THREADS = 32
 
 
-def results_of(job: AcmeJob) -> dict[str, AcmeResult]:
+def run_acme_job(job: AcmeJob) -> dict[str, AcmeResult]:
     """Carries out the job, and returns the results by domain."""
     if job.HasField("records"):
         return {name: _update_addresses(job, name) for name in job.records.names}
@@ -57,28 +57,28 @@ def _check_name(job: AcmeJob, domain: str) -> str:
     except Problem as problem:
         if problem.kind == DEAD_ADDRESS:
             raise
-        _by_dns_after(job, problem, partial(dns_provider.check_zone, job, domain))
+        _fall_back_to_dns(job, problem, partial(dns_provider.check_zone, job, domain))
         return ""
 
 
 def _order(job: AcmeJob, domain: str) -> AcmeResult:
     try:
-        return AcmeResult(issued=_issued(job, domain))
+        return AcmeResult(issued=_order_certificate(job, domain))
     except Problem as problem:
         return problem.result
 
 
-def _issued(job: AcmeJob, domain: str) -> Issued:
+def _order_certificate(job: AcmeJob, domain: str) -> Issued:
     """Orders a certificate: by HTTP-01 unless it is a wildcard, and by DNS-01 if that fails.
 
     The authority decides whether HTTP-01 works. Our check can be wrong in both directions."""
     try:
         return authority.order(job, domain, by_dns=domain.startswith(WILDCARD))
     except authority.HttpChallengeFailed as problem:
-        return _by_dns_after(job, problem, partial(authority.order, job, domain, by_dns=True))
+        return _fall_back_to_dns(job, problem, partial(authority.order, job, domain, by_dns=True))
 
 
-def _by_dns_after[T](job: AcmeJob, first: Problem, attempt: Callable[[], T]) -> T:
+def _fall_back_to_dns[T](job: AcmeJob, first: Problem, attempt: Callable[[], T]) -> T:
     """Calls `attempt`, which uses DNS-01, after HTTP-01 has failed with the problem `first`.
 
     Raises `first` if the swarm has no DNS provider. If the provider refuses, `first` stays the main problem, because

@@ -28,12 +28,12 @@ def registered_domain(name: str) -> str:
     return _SUFFIXES(name).top_domain_under_public_suffix
 
 
-def cached(job: AcmeJob, name: str, type_: str) -> list[str]:
+def ask_resolver(job: AcmeJob, name: str, type_: str) -> list[str]:
     """Returns the records of a name from the resolver, which may answer from its cache. The resolver follows CNAMEs."""
     return _values(_ask(_resolver(job), name, type_), type_)
 
 
-def fresh(job: AcmeJob, name: str, type_: str) -> list[str]:
+def ask_name_servers(job: AcmeJob, name: str, type_: str) -> list[str]:
     """Returns the records of exactly this name from the first of its zone's name servers that responds, or else from
     the resolver."""
     return next(fresh_answers(job, name, type_))
@@ -44,7 +44,7 @@ def fresh_answers(job: AcmeJob, name: str, type_: str) -> Iterator[list[str]]:
     is_answered = False
     for host in _name_servers(job, name)[:MAX_NAME_SERVERS]:
         with contextlib.suppress(DNSException):
-            server = _server_at(cached(job, host, "A"), job.dns_port or 53)
+            server = _server_at(ask_resolver(job, host, "A"), job.dns_port or 53)
             response = _ask(server, name, type_, NAME_SERVER_TIMEOUT)
             if response.flags & dns.flags.AA:
                 is_answered = True
@@ -53,10 +53,10 @@ def fresh_answers(job: AcmeJob, name: str, type_: str) -> Iterator[list[str]]:
         yield _values(_ask(_resolver(job), name, type_), type_, owner=name)
 
 
-def canonical(job: AcmeJob, name: str) -> str:
+def canonical_name(job: AcmeJob, name: str) -> str:
     """Follows the name's chain of CNAMEs, and returns the name at its end."""
     for _ in range(MAX_CNAMES):
-        if not (targets := fresh(job, name, "CNAME")):
+        if not (targets := ask_name_servers(job, name, "CNAME")):
             return name
         name = targets[0].removesuffix(".").lower()
     raise DNSException("too many CNAMEs")  # type: ignore[no-untyped-call]

@@ -10,7 +10,7 @@ from swarm.basics.errors import NotFound
 
 from agent.host.layout import Directories
 from agent.volumes.replication.earlier_copies import earlier_copy
-from agent.volumes.retention import KEPT_FOR, MAX_BEFORE_SHRINKING, Earlier, kept
+from agent.volumes.retention import KEPT_FOR, MAX_BEFORE_SHRINKING, EarlierCopy, copies_to_keep
 from agent.volumes.store import VolumeStore
 from tests.integration.agent.volumes.replication.test_copies import NOW, Copying, copying
 
@@ -20,11 +20,11 @@ __all__ = ["copying"]
 @pytest.mark.parametrize("seed", range(20))
 def test_a_copy_from_before_any_moment_of_the_last_hour_is_kept(seed: int) -> None:
     draw, now = random.Random(seed), 0.0
-    every, copies = draw.choice([2, 60, 1000, 5000]), set[Earlier]()
+    every, copies = draw.choice([2, 60, 1000, 5000]), set[EarlierCopy]()
     for number in range(5000):
         before, now = now, now + draw.uniform(0.5, 1.5) * every
         size = draw.randrange(1, 100) if draw.random() < seed / 100 else 0
-        copies = kept([*copies, Earlier(number, before, size, now)], now)
+        copies = copies_to_keep([*copies, EarlierCopy(number, before, size, now)], now)
         assert min(copies).contents_at <= max(0, now - KEPT_FOR)
         assert min(copies).contents_at >= now - 3 * (KEPT_FOR + 1.5 * every)
         assert len(copies) <= 2 + MAX_BEFORE_SHRINKING

@@ -18,7 +18,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.teams_pb2 import Team, TeamSpec
 
-from orchestrator.core.controllers.scaling import Load, wish_of
+from orchestrator.core.controllers.scaling import Load, recommend_replicas
 from orchestrator.core.queries.expressions import scope_of
 from orchestrator.features.findings.workloads.alerts import GRACE_PERIOD, alert_findings
 from orchestrator.prometheus.expression_watch import ExpressionWatch
@@ -183,7 +183,7 @@ async def test_a_total_sets_the_replicas(
     found = await manager.findings_at(700, 700 + GRACE_PERIOD)
     assert [each.problem.partition(": ")[2] for each in found] == [problem] * bool(problem)
     load = Load(total=manager.watch.total_of(manager.service))
-    assert min(9, wish_of(manager.snapshot, manager.service, load, 0, 0).replicas) == replicas
+    assert min(9, recommend_replicas(manager.snapshot, manager.service, load, 0, 0).replicas) == replicas
 
 
 async def test_a_service_does_not_shrink_while_an_exporter_is_not_scraped(agent: Agent, server: Server) -> None:
@@ -192,7 +192,7 @@ async def test_a_service_does_not_shrink_while_an_exporter_is_not_scraped(agent:
     for at, replicas in ((300, 1), (OUTAGE.stop - 10, 5)):
         await manager.findings_at(at)
         load = Load(total=manager.watch.total_of(manager.service))
-        assert wish_of(manager.snapshot, manager.service, load, 0, 0).replicas == replicas
+        assert recommend_replicas(manager.snapshot, manager.service, load, 0, 0).replicas == replicas
 
 
 @pytest.mark.parametrize(

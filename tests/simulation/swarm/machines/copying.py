@@ -26,7 +26,7 @@ def files_in(path):
 
 
 class Sender:
-    """As `rsync.End`. Its one message has all files."""
+    """As `rsync.RsyncProcess`. Its one message has all files."""
 
     def __init__(self, step, source):
         self._step, self._source, self._has_sent = step, source, False
@@ -44,7 +44,7 @@ class Sender:
 
 
 class Receiver:
-    """As `rsync.End`."""
+    """As `rsync.RsyncProcess`."""
 
     def __init__(self, step, target, is_partial):
         self._step, self._target, self._is_partial = step, target, is_partial
@@ -136,9 +136,9 @@ def _lists(step):
 
     yield capture.settle, settle
     yield file_lists.write_list, write_list
-    yield file_lists.comparing, comparing
-    yield file_lists.take_list, take_list
-    yield file_lists.match_list, match_list
+    yield file_lists.change_detector, comparing
+    yield file_lists.apply_new_list, take_list
+    yield file_lists.prune_and_verify_tree, match_list
 
 
 def _paths_in(file):

@@ -19,7 +19,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import AnonymousVolume
 
 from agent.tasks.inheritance import inherited_by
-from agent.tasks.readiness import is_late
+from agent.tasks.readiness import is_start_timeout_over
 from tests.simulation.volumes.hosts import Files, Host
 from tests.simulation.volumes.ordinary.ledger import Slot
 from tests.simulation.volumes.ordinary.programs import NAMED, OF_IMAGE, ON_SERVER, Program, Storage
@@ -118,9 +118,9 @@ class Container:
     def _note_data(self, path: str, now: float) -> None:
         self.changed.add(path)
         if path in self.volumes and not self.volumes[path].has_image_files:
-            self._keep(self.volumes[path], now)
+            self._rename_to_keep(self.volumes[path], now)
 
-    def _keep(self, volume: AnonymousVolume, now: float) -> None:
+    def _rename_to_keep(self, volume: AnonymousVolume, now: float) -> None:
         """Gives an anonymous volume its lasting name, and notes when its data was written."""
         if not volume.name:
             self._name(volume, self.own.pop(volume.target), now)
@@ -211,4 +211,6 @@ class Container:
     def is_late(self, now: float) -> bool:
         """Whether its start timeout is over."""
         timeout = max(start_timeout(self.spec), self.task.expected.least_timeout)
-        return not has_no_start_timeout(self.task) and is_late(timeout, now - self.started_at, now - self.last_write)
+        return not has_no_start_timeout(self.task) and is_start_timeout_over(
+            timeout, now - self.started_at, now - self.last_write
+        )

@@ -29,14 +29,18 @@ def without_timeout(_settings, new: types.Task) -> types.Task:
 CORE, FEATURES, WRITERS = "orchestrator.core", "orchestrator.features", "swarm.specs.storage.writers"
 VOLUMES = f"{CORE}.volumes"
 DEFECTS = {  # what is replaced by what, in which stack, and what the simulation says
-    "a short wait for a silent host": ({f"{VOLUMES}.anonymous.SILENCE": 10.0}, "anonymous", "runs without"),
-    "no wait for a reboot": ({f"{VOLUMES}.anonymous.REBOOT": 60.0}, "anonymous", "runs without"),
+    "a short wait for a silent host": ({f"{VOLUMES}.anonymous.DOWN_NODE_TIMEOUT": 10.0}, "anonymous", "runs without"),
+    "no wait for a reboot": ({f"{VOLUMES}.anonymous.REBOOT_TIMEOUT": 60.0}, "anonymous", "runs without"),
     "no finding of left files": (
-        {f"{FEATURES}.findings.storage.anonymous._left_on": nothing},
+        {f"{FEATURES}.findings.storage.anonymous._abandoned_volume_findings": nothing},
         "anonymous",
         "status does not name",
     ),
-    "all that was set aside goes": ({f"{VOLUMES}.discarding.surplus": all_set_aside}, "image-files", "last written"),
+    "all that was set aside goes": (
+        {f"{VOLUMES}.discarding.surplus_volumes": all_set_aside},
+        "image-files",
+        "last written",
+    ),
     "directories bind nothing": ({f"{VOLUMES}.directories.binds_slot": nothing}, "directory", "runs without"),
     "replicas spread": ({f"{VOLUMES}.companions.wants_one_node": nothing}, "uploads", "does not see"),
     "no wait for a silent writer": (
@@ -67,7 +71,7 @@ DEFECTS = {  # what is replaced by what, in which stack, and what the simulation
         "two tasks",
     ),
     "replicas of a database start empty": (
-        {f"{VOLUMES}.anonymous.is_of_database": nothing},
+        {f"{VOLUMES}.anonymous.is_database_task": nothing},
         "anonymous",
         "runs without",
     ),
@@ -86,7 +90,7 @@ DEFECTS = {  # what is replaced by what, in which stack, and what the simulation
         "no-data",
         "does not return",
     ),
-    "caches are data": ({f"{VOLUMES}.slots.mount_binds": binds_despite_path}, "no-data", "does not return"),
+    "caches are data": ({f"{VOLUMES}.slots.mount_pins_tasks": binds_despite_path}, "no-data", "does not return"),
     "no start timeout": (
         {f"{CORE}.services.upgrades.DataSettings.applied_to": without_timeout},
         "no-data",

@@ -47,7 +47,9 @@ class Node:
 
     async def stop(self, task_id: str = "t1") -> list[types.AnonymousVolume]:
         status = await self.apply(make_task(task_id, SHUTDOWN), SHUTDOWN)
-        await until(lambda: not self.host.volumes.anonymous_of(task_id) and not self.host.volumes.used_by(task_id))
+        await until(
+            lambda: not self.host.volumes.anonymous_volumes_of(task_id) and not self.host.volumes.used_by(task_id)
+        )
         return [each for each in status.anonymous_volumes if each.name]
 
     def volumes(self) -> list[str]:

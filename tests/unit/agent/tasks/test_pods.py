@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 from agent.runtime.interface import ExecResult
 from agent.tasks import sidecars
 from agent.tasks.events import Phase
-from agent.tasks.pods import lasting_pods
+from agent.tasks.pods import pods_to_keep
 from tests.support.waiting import until
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
@@ -70,7 +70,7 @@ async def pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[
     async def partner_exited(*_: object) -> None:
         await made.host.runtime.held["main"].ended.wait()
 
-    monkeypatch.setattr(sidecars, "partner_exited", partner_exited)
+    monkeypatch.setattr(sidecars, "wait_for_partner_exit", partner_exited)
     yield made
     await made.tasks.close()
 
@@ -171,4 +171,4 @@ def test_shared_volumes_last_while_a_restart_may_continue(history: list[tuple], 
         (types.Task(id=id_, pod_id=pod_id, slot=1, meta={"created_index": index}), types.TaskStatus(state=state))
         for index, (id_, pod_id, state) in enumerate(history)
     ]
-    assert lasting_pods(reversed(tasks)) == lasting
+    assert pods_to_keep(reversed(tasks)) == lasting

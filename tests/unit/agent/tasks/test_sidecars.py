@@ -9,7 +9,7 @@ import pytest
 from swarm.basics.errors import NotFound
 
 from agent.host.layout import ContainerOwner, Directories
-from agent.tasks.sidecars import POLL, TIMEOUT, Partner, join, least_used
+from agent.tasks.sidecars import POLL, TIMEOUT, Partner, join, least_used_partner
 
 
 def test_a_sidecar_waits_for_a_starting_replica_instead_of_sharing_another(tmp_path: Path) -> None:
@@ -19,10 +19,10 @@ def test_a_sidecar_waits_for_a_starting_replica_instead_of_sharing_another(tmp_p
     record.write_text("web1 11")
     first, starting, started = Partner("web1", 11), Partner("web2", 0), Partner("web2", 12)
 
-    assert least_used([first, starting], ["sibling"], directories) == starting
-    assert least_used([first, started], ["sibling"], directories) == started
-    assert least_used([starting, first], [], directories) == first
-    assert least_used([first], ["sibling"], directories) == first
+    assert least_used_partner([first, starting], ["sibling"], directories) == starting
+    assert least_used_partner([first, started], ["sibling"], directories) == started
+    assert least_used_partner([starting, first], [], directories) == first
+    assert least_used_partner([first], ["sibling"], directories) == first
 
 
 async def test_the_timeout_applies_only_while_no_partner_is_starting(tmp_path: Path) -> None:

@@ -63,7 +63,7 @@ async def test_errors_of_programs_quote_no_arguments() -> None:
     ],
 )
 async def test_the_kernel_gets_the_addresses_of_file_servers(options: dict[str, str], expected: str) -> None:
-    found = (await mounting.with_address(options))["o"]
+    found = (await mounting.resolve_server_address(options))["o"]
     assert found.replace("::1", "127.0.0.1") == expected
 
 
@@ -72,4 +72,4 @@ async def test_an_unknown_file_server_is_named(monkeypatch: pytest.MonkeyPatch, 
     resolve = socket.getaddrinfo
     monkeypatch.setattr(socket, "getaddrinfo", lambda *call: resolve(*call[:5], socket.AI_NUMERICHOST))  # no DNS
     with pytest.raises(FailedPrecondition, match=f"the file server '{host}' was not found: {reason}"):
-        await mounting.with_address({"type": "nfs", "device": ":/export", "o": f"addr={host}"})
+        await mounting.resolve_server_address({"type": "nfs", "device": ":/export", "o": f"addr={host}"})

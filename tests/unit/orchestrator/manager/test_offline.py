@@ -212,7 +212,10 @@ def restore_options(tmp_path: Path, *more: Create) -> OfflineOptions:
         rng=random.Random(1),
     )
     saved = SnapshotStore(LocalDirectory(tmp_path)).write(
-        0, 1, membership.initial([Member("m1", "192.0.2.1:2378")]), dump(Snapshot().with_changes([*changes, *more]), ())
+        0,
+        1,
+        membership.initial_configuration([Member("m1", "192.0.2.1:2378")]),
+        dump(Snapshot().with_changes([*changes, *more]), ()),
     )
     paths = ManagerPaths(tmp_path / "state", tmp_path / "run")
     return OfflineOptions("restore", paths, "192.0.2.1", "m1", 2378, False, tmp_path / saved.name)

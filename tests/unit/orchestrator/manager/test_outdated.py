@@ -9,7 +9,7 @@ from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsMaterial
 from swarm.v1 import types_pb2
 
-from orchestrator.core.identity.authority import RootAuthority, successor
+from orchestrator.core.identity.authority import RootAuthority, create_successor
 from orchestrator.core.raft.admission import supported_level
 from orchestrator.manager.bootstrap import read_bootstrap
 from orchestrator.manager.options import ManagerPaths
@@ -41,7 +41,7 @@ async def test_a_manager_that_was_away_listens_to_managers_that_it_does_not_know
     await first.start()
     await first.until(lambda info: bool(info.leader_id))
     await second.join(first)
-    newer = manager_of(successor(former, b"", b"", time.time()), "z" * 25, age=600)
+    newer = manager_of(create_successor(former, b"", b"", time.time()), "z" * 25, age=600)
 
     await second.stop()
     await first.stop()

@@ -16,7 +16,7 @@ from orchestrator.core.objects.backups import request_backup
 from orchestrator.core.queries.isolated_nodes import is_isolated_node
 from orchestrator.core.queries.standby import may_serve_original
 from orchestrator.core.store import Create, Snapshot, Update, copy_of, kinds
-from orchestrator.core.volumes.backups.schedule import due_at, obstacle, subjects
+from orchestrator.core.volumes.backups.schedule import backup_subjects, due_at, why_backup_cannot_start
 from orchestrator.features.findings.workloads.images import image_findings
 from orchestrator.features.https import orders
 from orchestrator.manager.offline import cut_changes
@@ -50,14 +50,17 @@ def restored(node_id: str = "spare", address: int = 9) -> Snapshot:
 
 def test_it_makes_no_backups() -> None:
     snapshot = restored()
-    assert ["swarm resume" in obstacle(snapshot, each) for each in subjects(snapshot)] == [True, True]
+    assert ["swarm resume" in why_backup_cannot_start(snapshot, each) for each in backup_subjects(snapshot)] == [
+        True,
+        True,
+    ]
     with pytest.raises(FailedPrecondition, match="swarm resume"):
         request_backup(snapshot, "data")
 
 
 def test_it_orders_no_certificates_unless_its_host_was_a_manager_of_the_original() -> None:
-    assert orders.due(restored(), {}, (), NOW) == orders.Due([], [])
-    assert orders.due(restored("m1", 1), {}, (), NOW).checks == ["shop.example"]
+    assert orders.due_domains(restored(), {}, (), NOW) == orders.Due([], [])
+    assert orders.due_domains(restored("m1", 1), {}, (), NOW).checks == ["shop.example"]
 
 
 def test_nodes_that_cannot_find_it_are_down_at_once() -> None:

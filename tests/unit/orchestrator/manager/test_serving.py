@@ -21,6 +21,6 @@ async def test_it_waits_for_the_certificate_and_then_for_the_proxies_but_not_for
     assert not asked and not waiting.done()
 
     diff = await swarm.commit(Create(certificate("c", "shop.test")))
-    assert diff.programming() == {"n1"}
+    assert diff.nodes_that_must_acknowledge() == {"n1"}
     await waiting
     assert asked == [diff.index]

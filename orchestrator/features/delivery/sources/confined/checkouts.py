@@ -47,9 +47,12 @@ class Checkout:
         self._git_directory = Path(CACHE, "git", _digest(str(directory)))
         hashes = "sha1" if len(commit) == _SHA1_DIGITS else "sha256"
         origin = _digest(f"{remote.url} {hashes} {is_partial}")
-        if self._taken("origin") != origin or len(list(self._git_directory.glob("objects/pack/*.pack"))) > MAX_PACKS:
+        if (
+            self._pop_record("origin") != origin
+            or len(list(self._git_directory.glob("objects/pack/*.pack"))) > MAX_PACKS
+        ):
             self._git_directory.mkdir(parents=True, exist_ok=True)
-            empty(self._git_directory)
+            empty_directory(self._git_directory)
             run("git", "init", "--quiet", "--bare", f"--object-format={hashes}", str(self._git_directory))
             self._git("remote", "add", "--", "origin", remote.url)
         self._record("origin", origin)
@@ -57,7 +60,7 @@ class Checkout:
     def _record(self, name: str, value: str) -> None:
         (self._git_directory / name).write_text(value)
 
-    def _taken(self, name: str) -> str:
+    def _pop_record(self, name: str) -> str:
         """Returns the value that `_record` has stored under `name`, or "", and deletes it.
 
         So the next poll finds no value if this poll fails before it records a new one."""
@@ -99,8 +102,8 @@ class Checkout:
         # Git neither removes the files of a submodule, nor rewrites a file whose attributes have changed.
         attributes = [each for each in entries if each.endswith(".gitattributes")]
         layout = _digest(repr((attributes, [each.directory for each in submodules])))
-        if self._taken("layout") != layout:
-            empty(self._directory)
+        if self._pop_record("layout") != layout:
+            empty_directory(self._directory)
         self._git("read-tree", "--reset", "-u", tree)
         self._record("layout", layout)
         self._write_large_files(path, [each.directory for each in submodules])
@@ -167,7 +170,7 @@ class Checkout:
             yield Submodule(directory, remote, entry.split()[2])
 
 
-def empty(directory: Path) -> None:
+def empty_directory(directory: Path) -> None:
     """Removes everything in the directory. It follows no links."""
     for entry in directory.iterdir():
         if entry.is_dir() and not entry.is_symlink():

@@ -16,7 +16,7 @@ _MAX_TEXTS = {"subject": 300, "error": 800, "refusal": 800}  # characters that a
 _MAX_KNOWN_HOSTS = 8192  # characters
 
 
-def _head(url: str, branch: str) -> tuple[str, str]:
+def _resolve_ref(url: str, branch: str) -> tuple[str, str]:
     """Asks the server for the branch or tag.
 
     Returns its full ref name and its commit. Raises Failed if it does not exist."""
@@ -34,7 +34,7 @@ def _head(url: str, branch: str) -> tuple[str, str]:
 
 
 def _fetch(job: dict[str, Any], credentials: Credentials) -> dict[str, str]:
-    ref, head = _head(job["url"], job["branch"])
+    ref, head = _resolve_ref(job["url"], job["branch"])
     if head == job["known_commit"] or not Path(WORKSPACE).exists():
         return {"commit": head}
     from orchestrator.features.delivery.sources.confined.updating import update  # most polls do not need it

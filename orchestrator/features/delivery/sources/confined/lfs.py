@@ -36,14 +36,14 @@ from orchestrator.features.delivery.sources.confined.programs import (
     free_bytes,
     run,
 )
-from orchestrator.features.delivery.sources.confined.remotes import HTTPS_PORT, Remote, parsed, shown_server
+from orchestrator.features.delivery.sources.confined.remotes import HTTPS_PORT, Remote, parse_remote, shown_server
 
 MAX_POINTER = 1024  # bytes, by the specification
 MAX_BATCH = 100  # objects; servers refuse more
 MAX_REDIRECTS = 5
 TIMEOUT = 60.0  # seconds of silence
 _CHUNK = 1 << 20  # bytes
-_KEPT = Path(CACHE, "lfs")
+_LFS_CACHE = Path(CACHE, "lfs")
 _MEDIA_TYPE = "application/vnd.git-lfs+json"
 _POINTER = re.compile(rb"version https://git-lfs\.github\.com/spec/v1\s+oid sha256:([0-9a-f]{64})\s+size ([0-9]+)\s*")
 
@@ -58,11 +58,11 @@ class Pointer(NamedTuple):
         """The path at which the cache keeps the downloaded file.
 
         The path includes the file's mode, because all hard links to a file have the same mode."""
-        return _KEPT / f"{self.oid}-{self.file.stat().st_mode:o}"
+        return _LFS_CACHE / f"{self.oid}-{self.file.stat().st_mode:o}"
 
 
 def remove_unused() -> None:
-    for file in _KEPT.glob("*"):
+    for file in _LFS_CACHE.glob("*"):
         if file.stat().st_nlink == 1:
             file.unlink()
 
@@ -98,19 +98,22 @@ class Downloads:
     def __init__(self, remote: Remote, credentials: Credentials, url: str) -> None:
         self._remote, self._credentials, self._url = remote, credentials, url
         self._server = (remote.host, HTTPS_PORT if remote.scheme == "ssh" else remote.port)
-        self._tls, self._tls_elsewhere = _trusting(credentials.ca_file), _trusting(credentials.ca_file, SYSTEM_CAS)
+        self._tls, self._tls_elsewhere = (
+            _tls_context_trusting(credentials.ca_file),
+            _tls_context_trusting(credentials.ca_file, SYSTEM_CAS),
+        )
 
     def replace(self, wanted: Sequence[Pointer]) -> None:
         """Replaces the pointers with their files, from the cache or the server. Raises Failed, Refused, OSError."""
-        _KEPT.mkdir(exist_ok=True)
-        missing = [each for each in wanted if not _restored(each)]
+        _LFS_CACHE.mkdir(exist_ok=True)
+        missing = [each for each in wanted if not _restore_from_cache(each)]
         if sum(each.size for each in missing) > free_bytes():
             raise TooLarge
         for batch in batched(missing, MAX_BATCH, strict=False):
-            with _naming(batch[0]):
+            with _errors_naming_file(batch[0]):
                 answers = self._ask(batch)
             for pointer in batch:
-                with _naming(pointer):
+                with _errors_naming_file(pointer):
                     self._download(pointer, answers[pointer.oid])
                 with suppress(FileExistsError):  # another pointer names it too
                     pointer.kept.hardlink_to(pointer.file)
@@ -118,7 +121,9 @@ class Downloads:
     def _endpoint(self) -> dict[str, Any]:
         remote = self._remote
         if self._url and _server_of(self._url) != self._server:  # whoever can push could choose any host
-            raise _Elsewhere(f"{shown_server(self._url)}, not on the followed server; remove `lfs.url` from .lfsconfig")
+            raise _ForbiddenLocation(
+                f"{shown_server(self._url)}, not on the followed server; remove `lfs.url` from .lfsconfig"
+            )
         if self._url or remote.scheme != "ssh":
             return {"href": self._url or f"{remote.url.rstrip('/').removesuffix('.git')}.git/info/lfs"}
         command = shlex.join(("git-lfs-authenticate", remote.path, "download"))
@@ -148,9 +153,9 @@ class Downloads:
     def _request(self, url: str, headers: Mapping[str, str], body: str | None = None) -> Iterator[HTTPResponse]:
         named = _server_of(url)
         for _ in range(MAX_REDIRECTS):
-            target, server = parsed(url), _server_of(url)
+            target, server = parse_remote(url), _server_of(url)
             if target is None or (target.scheme != "https" and server != self._server):
-                raise _Elsewhere(f"{shown_server(url)}, without HTTPS; let the server name an https:// URL")
+                raise _ForbiddenLocation(f"{shown_server(url)}, without HTTPS; let the server name an https:// URL")
             sent = {"User-Agent": "git-lfs (swarmd)", **(self._credentials.headers if server == self._server else {})}
             if server == named:  # a redirect to another host gets no token
                 sent |= {name.title(): value for name, value in headers.items()}
@@ -179,7 +184,7 @@ class Downloads:
         return connection
 
 
-def _restored(pointer: Pointer) -> bool:
+def _restore_from_cache(pointer: Pointer) -> bool:
     """Replaces the pointer with its file from the cache, if an earlier poll has downloaded that.
 
     Returns whether it did."""
@@ -191,10 +196,10 @@ def _restored(pointer: Pointer) -> bool:
 
 
 def _server_of(url: str) -> tuple[str, int] | None:
-    return (remote.host, remote.port) if (remote := parsed(url)) else None
+    return (remote.host, remote.port) if (remote := parse_remote(url)) else None
 
 
-def _trusting(*ca_files: Path) -> ssl.SSLContext:
+def _tls_context_trusting(*ca_files: Path) -> ssl.SSLContext:
     files = [str(file) for file in dict.fromkeys(ca_files) if file.exists()]
     tls = client_context(*files[:1])
     for file in files[1:]:
@@ -202,7 +207,7 @@ def _trusting(*ca_files: Path) -> ssl.SSLContext:
     return tls
 
 
-class _Elsewhere(Exception):
+class _ForbiddenLocation(Exception):
     """An LFS file is at a URL that must not be used. The message says where the file is, and what to do."""
 
 
@@ -213,11 +218,11 @@ def _message(response: HTTPResponse) -> str:
 
 
 @contextmanager
-def _naming(pointer: Pointer) -> Iterator[None]:
+def _errors_naming_file(pointer: Pointer) -> Iterator[None]:
     name = f'the Git LFS file "{pointer.file}"'
     try:
         yield
-    except _Elsewhere as place:
+    except _ForbiddenLocation as place:
         raise Refused(
             f"{name} is at {place}, or list it in `lfs.fetchexclude` of .lfsconfig if the stack does not need it"
         ) from None

@@ -89,7 +89,9 @@ def run(*command: str) -> str:
         return os.fsdecode(done.stdout)
     if done.returncode == -signal.SIGXFSZ or _NO_SPACE.search(done.stderr) or not free_bytes():
         raise TooLarge
-    raise Failed(explained(done.stderr.decode(errors="replace")) or f"{command[0]} exited with {done.returncode}")
+    raise Failed(
+        explain_git_error(done.stderr.decode(errors="replace")) or f"{command[0]} exited with {done.returncode}"
+    )
 
 
 def free_bytes() -> int:
@@ -97,7 +99,7 @@ def free_bytes() -> int:
     return space.f_bavail * space.f_frsize if space.f_favail else 0
 
 
-def explained(printed: str) -> str:
+def explain_git_error(printed: str) -> str:
     """Turns the error output of Git into one message: our advice or Git's own error, and then what the server said.
 
     Over ssh, the server's lines lack the prefix `remote:`, so they are treated as Git's own."""

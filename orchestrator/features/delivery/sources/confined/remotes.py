@@ -31,7 +31,7 @@ class Remote(NamedTuple):
         The result uses the protocol of this repository, so that the same credentials work."""
         if url.startswith(("./", "../")):
             return self._replace(path=posixpath.normpath(posixpath.join(self.path, url)))
-        other = parsed(url)
+        other = parse_remote(url)
         if other is None or other.host != self.host:
             return None
         if other.scheme == self.scheme:
@@ -39,7 +39,7 @@ class Remote(NamedTuple):
         return self._replace(path=("/" if self.path.startswith("/") else "") + other.path.lstrip("/"))
 
 
-def parsed(url: str) -> Remote | None:
+def parse_remote(url: str) -> Remote | None:
     """Parses the URL of a repository. None if it names no server."""
     if not (found := _URL.fullmatch(url) or _LIKE_SCP.fullmatch(url)):
         return None
@@ -50,7 +50,7 @@ def parsed(url: str) -> Remote | None:
 
 def shown_server(url: str) -> str:
     """The server of a URL, for messages. The rest of a URL may have a token."""
-    remote = parsed(url)
+    remote = parse_remote(url)
     if remote is None:
         return "an unsupported URL"
     return remote.host if remote.port in (HTTPS_PORT, SSH_PORT) else f"{remote.host}:{remote.port}"

@@ -8,10 +8,10 @@ from typing import Any
 from swarm.host.durable import syncfs
 
 from orchestrator.features.delivery.sources.confined import lfs
-from orchestrator.features.delivery.sources.confined.checkouts import Checkout, FetchFailed, empty
+from orchestrator.features.delivery.sources.confined.checkouts import Checkout, FetchFailed, empty_directory
 from orchestrator.features.delivery.sources.confined.limits import CACHE, FILES
 from orchestrator.features.delivery.sources.confined.programs import Credentials, Failed, Refused, TooLarge
-from orchestrator.features.delivery.sources.confined.remotes import parsed
+from orchestrator.features.delivery.sources.confined.remotes import parse_remote
 
 
 def update(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -> dict[str, str]:
@@ -43,7 +43,7 @@ def update(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -
 
 def _check_out(job: dict[str, Any], credentials: Credentials, ref: str, result: dict[str, str]) -> None:
     """Fetches and writes the commit. It fills `result` step by step, because a refusal also names its commit."""
-    if (remote := parsed(job["url"])) is None:
+    if (remote := parse_remote(job["url"])) is None:
         raise Failed("its URL names no server")
     try:
         checkout = Checkout(remote, credentials, result["commit"], Path(), is_partial=bool(job["path"]))
@@ -59,4 +59,4 @@ def _check_out(job: dict[str, Any], credentials: Credentials, ref: str, result: 
 
 def _empty_workspace() -> None:
     for directory in (CACHE, FILES):
-        empty(Path(directory))
+        empty_directory(Path(directory))

@@ -336,7 +336,7 @@ async def test_several_processes_share_the_comparison(copying: Copying) -> None:
         copying.write(name, "")
     with tempfile.TemporaryFile() as listing:
         await file_lists.write_list(copying.source, Settled(float("inf")), listing)
-        async with file_lists.comparing(copying.source, listing, share_bytes=1000) as changed:
+        async with file_lists.change_detector(copying.source, listing, share_bytes=1000) as changed:
             assert await changed() == []
             await asyncio.sleep(TICK)
             for name in names[::7]:

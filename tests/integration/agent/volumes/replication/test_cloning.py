@@ -20,7 +20,7 @@ from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from agent.host.layout import Directories
 from agent.volumes.replication import cloning, together
 from agent.volumes.store import SCRATCH, VolumeStore
-from agent.volumes.upgrades import keep_for_release
+from agent.volumes.upgrades import keep_release_snapshot
 
 pytestmark = pytest.mark.slow
 SIZE = 8 << 20  # large files are copied before the freeze
@@ -121,7 +121,7 @@ async def test_containers_wait_for_other_nodes_but_not_for_ever(
         await asyncio.Future()
 
     try:
-        async for each in together.together(
+        async for each in together.capture_with_other_nodes(
             lambda it: cloning.clone(store, REQUEST, it, SystemClock()),
             frozen,
             signals(),
@@ -143,7 +143,7 @@ async def test_a_node_keeps_two_snapshots_of_releases_and_a_second_attempt_repla
     for at, text in ((1, "one"), (2, "two"), (3, "attempt"), (3, "three")):
         (store.path("data") / "rows").write_text(text)
         request = CloneVolumesRequest(volumes=[{"source": "data", "name": superseded_volume("data", at)}])
-        async for _ in cloning.clone(store, request, frozen, SystemClock(), partial(keep_for_release, store)):
+        async for _ in cloning.clone(store, request, frozen, SystemClock(), partial(keep_release_snapshot, store)):
             pass
     assert [each.read_text() for each in sorted(store.path("data").parent.glob("data.before-*/rows"))] == [
         "two",
@@ -158,7 +158,7 @@ def store(tmp_path: Path) -> VolumeStore:
     return store
 
 
-async def clone(store: VolumeStore, request: CloneVolumesRequest, keep: cloning.Keep | None = None) -> None:
+async def clone(store: VolumeStore, request: CloneVolumesRequest, keep: cloning.KeepAsSnapshot | None = None) -> None:
     try:
         async for _ in cloning.clone(store, request, lambda _: AsyncMock(), SystemClock(), keep):
             pass
@@ -168,8 +168,8 @@ async def clone(store: VolumeStore, request: CloneVolumesRequest, keep: cloning.
 
 @pytest.mark.parametrize("is_snapshot", [False, True])
 async def test_the_files_of_a_user_are_not_replaced(store: VolumeStore, is_snapshot: bool) -> None:
-    keep = partial(keep_for_release, store) if is_snapshot else None
-    await clone(store, REQUEST, partial(keep_for_release, store))
+    keep = partial(keep_release_snapshot, store) if is_snapshot else None
+    await clone(store, REQUEST, partial(keep_release_snapshot, store))
     (store.path("pr_data") / "note").write_text("mine")
     with pytest.raises(AlreadyExists, match="the volume pr_data exists already"):
         await clone(store, REQUEST, keep)

@@ -188,8 +188,10 @@ BROKEN = Mock(side_effect=OSError(errno.EIO, "Input/output error"))
 FAULTS = {  # a pattern of the error → what is replaced
     "^node n2: .*/data cannot be written": [("agent.volumes.blocks.spares.Spares.tidy", BROKEN)],
     "^node n2: .*/data cannot be written: .*Input/output": [(copies, "exchange", BROKEN)],
-    "^node n2: the list of a volume's files is damaged": [(file_lists, "packed", lambda _: [b"noise"])],
-    "^node n2: a chunk of the copy is damaged": [(transfer, "_packed", lambda _: CopyTransfer(packed=b"noise"))],
+    "^node n2: the list of a volume's files is damaged": [(file_lists, "compress_list", lambda _: [b"noise"])],
+    "^node n2: a chunk of the copy is damaged": [
+        (transfer, "_compress_if_sparse", lambda _: CopyTransfer(packed=b"noise"))
+    ],
     "^node n2: the program `rsync` is not installed": [(rsync, "start_helper", without_rsync("--server"))],
     "^the program `rsync` is not installed": [(rsync, "start_helper", without_rsync("--blocking-io"))],
     "^node n2 ended the copy early": [(transfer, "receive", ending_early)],

@@ -11,7 +11,7 @@ from swarm.host.process import run
 from swarm.v1.types_pb2 import NodeDescription
 
 from agent.host.layout import Directories
-from agent.volumes.replication.room import RoomReporter, Subjects
+from agent.volumes.replication.room import RoomReporter, VolumesToMeasure
 from agent.volumes.store import VolumeStore
 
 pytestmark = pytest.mark.root
@@ -23,7 +23,10 @@ class Node:
     """Its disk has 100 MiB. `reports` has the size and the room of each volume, in MiB."""
 
     def __init__(self, directory: Path) -> None:
-        self.store, self.subjects = VolumeStore(Directories(directory, directory / "run")), Subjects(own=["data"])
+        self.store, self.subjects = (
+            VolumeStore(Directories(directory, directory / "run")),
+            VolumesToMeasure(own=["data"]),
+        )
         self.reporter = RoomReporter(self.store, SystemClock(), lambda: self.subjects, self._report)
         self.reports: list[dict[str, tuple[int, int | None]]] = []
 
@@ -90,14 +93,14 @@ async def test_a_volume_that_takes_too_long_to_count_is_no_shortage(
 
 
 async def test_the_sender_of_a_first_copy_reports_the_size(node: Node) -> None:
-    node.subjects = Subjects(own=["data"], sending=["data"])
+    node.subjects = VolumesToMeasure(own=["data"], sending=["data"])
     for size in (1, 30, 35):
         await node.fill(node.store.path("data"), size)
     assert node.reports == [{"data": (30, None)}]
 
 
 async def test_what_has_arrived_of_a_copy_counts_as_its_room(node: Node) -> None:
-    node.subjects = Subjects(receiving=["data"])
+    node.subjects = VolumesToMeasure(receiving=["data"])
     await node.fill(node.store.path("other"), 50)
     await node.fill(node.store.copies.directory("data") / "incoming", 30)
     await node.fill(node.store.path("other"), 10)

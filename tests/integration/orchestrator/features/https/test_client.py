@@ -38,7 +38,7 @@ async def test_orders_by_http_and_dns(sites: Sites, stub: Stub, tmp_path: Path) 
         )
 
     for domain in ("shop.example.com", "one.apps.example.com"):
-        shake_hands(orders.serving(sites.api.snapshot, domain), pebble.root.encode(), domain, tmp_path)
+        shake_hands(orders.certificate_in_use(sites.api.snapshot, domain), pebble.root.encode(), domain, tmp_path)
     stored = sites.stored("shop.example.com")
     assert stored.registered_domain == "example.com"
     assert time.time() < seconds_of(stored.renew_at) < seconds_of(stored.expires_at)
@@ -120,7 +120,7 @@ def test_the_authority_suggests_a_renewal(job: AcmeJob, sites: Sites, stub: Stub
 )
 def test_problems_of_the_dns_provider_show_no_credentials(job: AcmeJob, stub: Stub, settings: str, text: str) -> None:
     job.dns_settings = settings.replace("URL", stub.url).encode()
-    found = problem_of(dns_provider.published(job, "*.example.com", "proof").__enter__).problem
+    found = problem_of(dns_provider.publish_txt_record(job, "*.example.com", "proof").__enter__).problem
 
     assert found.kind == "dns-provider" and text in found.problem
     assert "hunter2" not in str(found) and "2retnuh" not in str(found)

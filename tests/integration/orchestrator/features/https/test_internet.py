@@ -11,7 +11,7 @@ from swarm.v1.site_certificates_pb2 import SiteCertificate
 
 from orchestrator.features.https import orders
 from orchestrator.features.https.client import dns_provider
-from orchestrator.features.https.client.jobs import results_of
+from orchestrator.features.https.client.jobs import run_acme_job
 from orchestrator.features.https.issuers import LETS_ENCRYPT
 from tests.integration.agent.proxy.support import balancer_before, running_node, service, snapshot
 from tests.integration.orchestrator.features.https.support import TOKEN, Stub, problem_of
@@ -34,7 +34,7 @@ def run(job: AcmeJob, domain: str, *, order: bool = False) -> AcmeResult:
     job.order = order
     job.chains.clear()
     job.chains[domain] = b""
-    return results_of(job)[domain]
+    return run_acme_job(job)[domain]
 
 
 def issue(job: AcmeJob, domain: str) -> SiteCertificate:
@@ -135,7 +135,7 @@ def test_a_slow_provider_gets_time_and_a_wildcard_cname_is_no_delegation(
     use_provider(job, stub)
     zone.records["*.apps.example.com.", "CNAME"] = "balancer.example.com."
     monkeypatch.setattr(dns_provider, "time", SimpleNamespace(sleep=sleep, monotonic=lambda: minutes * 60))
-    with dns_provider.published(job, "*.apps.example.com", "proof"):
+    with dns_provider.publish_txt_record(job, "*.apps.example.com", "proof"):
         assert (minutes, stub.created[0].name) == (20, name)
 
 
@@ -143,7 +143,7 @@ def test_a_slow_provider_gets_time_and_a_wildcard_cname_is_no_delegation(
 def test_ttl_is_a_number_and_delegated_applies_only_below_it(job: AcmeJob, stub: Stub, delegated: str) -> None:
     use_provider(job, stub, "ttl=300", f"delegated={delegated}")
     for domain in ("*.apps.example.com", "*.other.org", "*.webapps.example.com"):
-        with dns_provider.published(job, domain, "proof"):
+        with dns_provider.publish_txt_record(job, domain, "proof"):
             pass
     assert [each.zone for each in stub.created] == ["apps.example.com.", "other.org.", "example.com."]
     assert stub.created[0].ttl == 300
@@ -155,7 +155,10 @@ def test_a_provider_that_reports_a_failure_fails_the_order(
     use_provider(job, stub)
     monkeypatch.setattr(powerdns.Provider, "create_record", lambda *_: False)
     monkeypatch.setattr(dns_provider, "PROPAGATION_TIMEOUT", 0)
-    assert "did not create" in problem_of(dns_provider.published(job, "*.example.com", "x").__enter__).problem.problem
+    assert (
+        "did not create"
+        in problem_of(dns_provider.publish_txt_record(job, "*.example.com", "x").__enter__).problem.problem
+    )
 
 
 def test_namecheap_gets_its_defaults_and_no_zone_with_mail(
@@ -169,9 +172,9 @@ def test_namecheap_gets_its_defaults_and_no_zone_with_mail(
 
     monkeypatch.setattr(namecheap, "requests", SimpleNamespace(post=post))
     job.dns_settings = b"provider=namecheap\nauth_username=ann\nauth_token=hunter2\nauth_sandbox=false"
-    problem_of(dns_provider.published(job, "*.example.com", "proof").__enter__)
+    problem_of(dns_provider.publish_txt_record(job, "*.example.com", "proof").__enter__)
     zone.records["example.com.", "MX"] = "10 mail.example.com."
-    found = problem_of(dns_provider.published(job, "*.example.com", "proof").__enter__).problem
+    found = problem_of(dns_provider.publish_txt_record(job, "*.example.com", "proof").__enter__).problem
     assert calls == [(False, "127.0.0.1")]
     assert "MX records" in found.problem and "CNAME" in found.advice
 

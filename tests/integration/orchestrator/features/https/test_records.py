@@ -23,8 +23,8 @@ from swarm.v1.site_certificates_pb2 import SiteProblem
 
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.features.findings import Observed
-from orchestrator.features.findings.routes.proxies import record_findings
-from orchestrator.features.https.records import AGREEING, RecordKeeper
+from orchestrator.features.findings.routes.proxies import dns_record_findings
+from orchestrator.features.https.records import RESULTS_TO_DECIDE, RecordKeeper
 from tests.support.ports import free_port
 from tests.support.waiting import eventually, until
 from tests.unit.orchestrator.api.support import Api
@@ -95,7 +95,7 @@ class Leader:
 
     async def sees(self, *healthy: str) -> None:
         """Returns when the keeper has acted on it."""
-        self.healthy, end = set(healthy), self.pauses + AGREEING + 2
+        self.healthy, end = set(healthy), self.pauses + RESULTS_TO_DECIDE + 2
         await until(lambda: self.pauses > end)
 
     async def use(self, server: PowerDns, token: str) -> None:
@@ -103,7 +103,7 @@ class Leader:
 
     def findings(self) -> list[str]:
         observed = Observed(Mock(), stale_records=self.problems)
-        return [each.problem for each in record_findings(self.sites.api.snapshot, observed)]
+        return [each.problem for each in dns_record_findings(self.sites.api.snapshot, observed)]
 
 
 @pytest.fixture

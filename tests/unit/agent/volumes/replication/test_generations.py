@@ -15,7 +15,7 @@ from swarm.v1 import types_pb2 as types
 from agent.host.layout import ContainerOwner, Directories
 from agent.volumes.copies import About, write_about
 from agent.volumes.replication.generations import activate, note_successor, protect_copy
-from agent.volumes.replication.reporting import differs, has_passed_backup, is_last_copy
+from agent.volumes.replication.reporting import has_overtaken_backup, may_be_last_copy, needs_new_report
 from agent.volumes.replication.sizes import ReplacedSizes
 from agent.volumes.replication.state import NEVER, ReplicationState
 from agent.volumes.store import SwarmHooks, VolumeStore
@@ -181,33 +181,33 @@ def test_an_expensive_round_is_followed_by_a_rest() -> None:
 
 def test_a_newer_copy_alone_is_reported_rarely() -> None:
     before, after = (types.HeldVolume(name="data", contents_at=timestamp(at)) for at in (1.0, 2.0))
-    assert not differs([before], [after], 60.0)
-    assert differs([before], [after], 120.0)
-    assert not differs([after], [after], 120.0)
-    assert differs([before], [types.HeldVolume(name="data", problem="disk full")], 0.0)
+    assert not needs_new_report([before], [after], 60.0)
+    assert needs_new_report([before], [after], 120.0)
+    assert not needs_new_report([after], [after], 120.0)
+    assert needs_new_report([before], [types.HeldVolume(name="data", problem="disk full")], 0.0)
 
 
 def test_the_first_freeze_is_reported_at_once() -> None:
     first, second = (types.HeldVolume(name="data", froze=duration(seconds)) for seconds in (0.2, 0.3))
-    assert differs([types.HeldVolume(name="data")], [first], 0.0)
-    assert not differs([first], [second], 60.0)
+    assert needs_new_report([types.HeldVolume(name="data")], [first], 0.0)
+    assert not needs_new_report([first], [second], 60.0)
 
 
 def test_the_last_copy_of_a_lost_primary_node_is_reported_at_once() -> None:
     held, data = types.HeldVolume(contents_at=timestamp(100.0)), types.Volume()
     data.spec.copies.every.seconds = 10
-    assert not is_last_copy(held, data, 111.0) and is_last_copy(held, data, 120.0)
+    assert not may_be_last_copy(held, data, 111.0) and may_be_last_copy(held, data, 120.0)
     data.home.leaving_since.seconds = 101
-    assert is_last_copy(held, data, 102.0)
+    assert may_be_last_copy(held, data, 102.0)
 
 
 def test_only_the_first_copy_after_a_backup_is_reported_at_once() -> None:
     before, first, second = (types.HeldVolume(contents_at=timestamp(at)) for at in (100.0, 160.0, 220.0))
     data = types.Volume()
-    assert not has_passed_backup(first, data, [before])
+    assert not has_overtaken_backup(first, data, [before])
     data.backup.contents_at.seconds = 130
-    assert has_passed_backup(first, data, [before])
-    assert not has_passed_backup(second, data, [first])
+    assert has_overtaken_backup(first, data, [before])
+    assert not has_overtaken_backup(second, data, [first])
 
 
 @pytest.mark.parametrize(
@@ -263,7 +263,7 @@ async def in_use(node: Node) -> About:
     await node.activate(volume(1))
     await node.store.provide("t1", DATA, None)
     (node.place / "note").write_text("written")
-    return node.store.history.before_copy("data", in_use=True)
+    return node.store.history.version_for_copy("data", in_use=True)
 
 
 def give_copy(node: Node, label: About) -> None:
@@ -276,8 +276,8 @@ async def test_a_disk_from_an_older_image_never_overwrites_the_newer_copy(tmp_pa
     primary_node, keeper = Node(tmp_path / "home"), Node(tmp_path / "keeper")
     await in_use(primary_node)
     shutil.copytree(tmp_path / "home", tmp_path / "image")
-    give_copy(keeper, primary_node.store.history.before_copy("data", in_use=True))
-    await protect_copy(keeper.store, volume(1), primary_node.store.history.before_copy("data", in_use=True), CLOCK)
+    give_copy(keeper, primary_node.store.history.version_for_copy("data", in_use=True))
+    await protect_copy(keeper.store, volume(1), primary_node.store.history.version_for_copy("data", in_use=True), CLOCK)
     returned = Node(tmp_path / "image")
     for _ in range(5):  # more rounds than the copy is ahead
         with pytest.raises(Conflict, match="has writes that the volume lacks"):
@@ -289,10 +289,10 @@ async def test_a_newer_copy_that_the_operator_passed_over_is_superseded_volume(t
     primary_node, keeper = Node(tmp_path / "home"), Node(tmp_path / "keeper")
     await in_use(primary_node)
     shutil.copytree(tmp_path / "home", tmp_path / "image")
-    give_copy(keeper, primary_node.store.history.before_copy("data", in_use=True))
+    give_copy(keeper, primary_node.store.history.version_for_copy("data", in_use=True))
     returned, chosen = Node(tmp_path / "image"), volume(2, keeps_own=True)
     await returned.activate(chosen)
-    await protect_copy(keeper.store, chosen, returned.store.history.before_copy("data", in_use=False), CLOCK)
+    await protect_copy(keeper.store, chosen, returned.store.history.version_for_copy("data", in_use=False), CLOCK)
     assert [note.read_text() for note in keeper.place.parent.glob("data.before-*/note")] == ["copy"]
 
 
@@ -365,9 +365,9 @@ async def test_a_volume_that_returns_sets_the_old_contents_aside(
 ) -> None:
     await in_use(node)
     node.store.history.fork("data")  # the first branch is never dropped
-    node.store.history.before_writes("data")
+    node.store.history.advance_before_writes("data")
     await node.store.release("t1")
-    returning = node.store.history.before_copy("data", in_use=wrote_after_the_copy)
+    returning = node.store.history.version_for_copy("data", in_use=wrote_after_the_copy)
     await node.activate(volume(1))  # this is no write
     for branch in range(1, 1 + moves_and_restarts):  # on other nodes
         returning.version.CopyFrom(volume_versions.advanced(returning.version, branch))

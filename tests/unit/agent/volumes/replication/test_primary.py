@@ -107,7 +107,7 @@ async def test_a_description_that_shows_a_passing_state_is_sent_again(tmp_path: 
     store = primaries.store
     running = asyncio.create_task(primaries.run())
     try:
-        store.history.before_writes("data")
+        store.history.advance_before_writes("data")
         await until(lambda: primaries.report.called)
         with patch.object(store, "all_users", return_value={"data": ["t1"]}):
             primaries.describe(description := types.NodeDescription())
@@ -122,9 +122,9 @@ async def test_a_description_that_shows_a_passing_state_is_sent_again(tmp_path: 
 def test_a_volume_in_use_is_reported_ahead_of_its_copies_while_a_round_begins(tmp_path: Path) -> None:
     """Otherwise the managers take the next copy for a conflict, and no copy takes over if this node dies."""
     history = VersionHistory(tmp_path)
-    history.before_writes("data")
+    history.advance_before_writes("data")
     read = history.read("data")
-    label = history.before_copy("data", in_use=True)
+    label = history.version_for_copy("data", in_use=True)
     assert contains(history.reported("data", read, in_use=True).version, label.version)
 
 

@@ -17,7 +17,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1.routes_pb2 import Route
 
 from orchestrator.core.controllers.reaper import reap_service
-from orchestrator.core.queries.clone_guards import as_served
+from orchestrator.core.queries.clone_guards import spec_with_served_routes
 from orchestrator.core.store import Update, copy_of, kinds
 from tests.support.https.secrets import USERS
 from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
@@ -206,7 +206,7 @@ async def test_a_closed_path_holds_no_secret_and_outlasts_dockers_updates(swarm:
     swarm.run("service create -d --name admin --domain a.test/admin,basic-auth=staff web")
     client = SwarmClient(swarm.served)
     assert (await client.ask("DELETE", "/services/admin")).status == 200
-    assert not list(kinds.used_by(swarm.service("web").spec))
+    assert not list(kinds.keys_used_by(swarm.service("web").spec))
     spec = (await client.ask("GET", "/services/web")).json["Spec"] | {"Labels": {"swarm.domain": "a.test,sticky"}}
     version = str(swarm.service("web").meta.version)
     assert (await client.ask("POST", "/services/web/update", spec, version=version)).status == 200
@@ -249,7 +249,7 @@ def test_a_clone_guards_what_production_guards(
         assert "everybody" not in said(swarm, f"stack deploy -d -c {files} {arguments}")
 
     def routes_of_clone() -> Sequence[Route]:
-        return as_served(swarm.served.api.snapshot, swarm.service("pr_web").spec).routes
+        return spec_with_served_routes(swarm.served.api.snapshot, swarm.service("pr_web").spec).routes
 
     assert list(map(show_route, routes_of_clone())) == served
     guarded = [bool(guards_of(route)) for route in routes_of_clone()]

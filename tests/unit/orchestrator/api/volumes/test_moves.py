@@ -19,7 +19,7 @@ from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from orchestrator.core.store.faults import STRICT
 from orchestrator.core.volumes.admission import why_refused
 from orchestrator.core.volumes.copies import choose_copies
-from orchestrator.core.volumes.slots import Primary, primary_of
+from orchestrator.core.volumes.slots import SlotNode, find_slot_node
 from orchestrator.core.volumes.waits import why_not_on_primary
 from orchestrator.features.findings.storage.remedies import remedy_commands
 from orchestrator.features.findings.storage.volumes import volume_findings
@@ -225,7 +225,7 @@ def test_new_slots_find_the_volumes_that_a_removed_service_left(source: str, nam
     nodes, db = [node(1), node(2, down=True)], service(volume=source)
     for at, (each, name) in enumerate(zip(nodes, names, strict=True)):
         each.description.used_volumes.add(name=name, used_at=timestamp(at))
-    primaries = [primary_of(world(*nodes, db), task(slot, ""), db.spec.task) for slot in (1, 2, 3)]
+    primaries = [find_slot_node(world(*nodes, db), task(slot, ""), db.spec.task) for slot in (1, 2, 3)]
     assert [primary and primary.node_id for primary in primaries] == ["n2", "n1", None]
 
 
@@ -233,7 +233,9 @@ def test_a_new_service_finds_the_volume_of_one_that_is_still_being_removed() -> 
     holder, old, db = node(1), service("old"), service()
     holder.description.used_volumes.add(name="data")
     old.removing = True
-    assert primary_of(world(holder, old, task(1, "n1", "old"), db), task(1, ""), db.spec.task) == Primary("n1", "data")
+    assert find_slot_node(world(holder, old, task(1, "n1", "old"), db), task(1, ""), db.spec.task) == SlotNode(
+        "n1", "data"
+    )
 
 
 def test_a_task_does_not_follow_a_copy_without_its_other_volume() -> None:
@@ -260,7 +262,7 @@ def test_what_a_service_left_outranks_empty_and_handmade_volumes(by_hand: bool) 
     left, later, db = node(1), node(2), service()
     left.description.used_volumes.add(name="data", used_at=timestamp(1))
     later.description.used_volumes.add(name="data", used_at=timestamp(2), by_hand=by_hand, empty=not by_hand)
-    primary = primary_of(world(left, later, db), task(1, ""), db.spec.task)
+    primary = find_slot_node(world(left, later, db), task(1, ""), db.spec.task)
     assert primary and primary.node_id == "n1"
 
 

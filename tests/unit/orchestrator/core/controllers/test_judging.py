@@ -8,8 +8,8 @@ from math import comb
 import pytest
 from swarm.v1.types_pb2 import Task
 
-from orchestrator.core.controllers.error_rates import Rate, chance
-from orchestrator.core.controllers.judging import Trial, Windows, failures
+from orchestrator.core.controllers.error_rates import ErrorRate, p_value
+from orchestrator.core.controllers.judging import Trial, Windows, failure_reasons
 from tests.support.responses import Responses
 
 RUNS = 100
@@ -47,7 +47,9 @@ def alarms(
                 at = second - rng.random()
                 task = rng.choice(old_ids if at < 0 else [*new_ids, *(old_ids if old_serve else ())])
                 responses.add(second, front or task, front or task[:3], failed=fails(rng, at, task))
-        found += bool(failures(trial, Windows(*(responses.last(seconds, 5) for seconds in astuple(trial.windows)))))
+        found += bool(
+            failure_reasons(trial, Windows(*(responses.last(seconds, 5) for seconds in astuple(trial.windows))))
+        )
     return found
 
 
@@ -95,17 +97,19 @@ def test_many_new_tasks_with_few_requests_each_fail_together() -> None:
 
 
 def test_a_small_increase_is_no_failure_however_certain_it_is() -> None:
-    assert chance(Rate(3000, 100_000), Rate(0, 100_000)) < 1e-100
-    assert not Rate(3000, 100_000).exceeds(Rate(0, 100_000))
+    assert p_value(ErrorRate(3000, 100_000), ErrorRate(0, 100_000)) < 1e-100
+    assert not ErrorRate(3000, 100_000).exceeds(ErrorRate(0, 100_000))
 
 
 def test_the_chance_is_that_of_the_hypergeometric_distribution() -> None:
     rng = random.Random(1)
     for _ in range(200):
-        new, old = (Rate(rng.randint(0, requests), requests) for requests in (rng.randint(0, 60), rng.randint(0, 60)))
+        new, old = (
+            ErrorRate(rng.randint(0, requests), requests) for requests in (rng.randint(0, 60), rng.randint(0, 60))
+        )
         failed = new.errors + old.errors
         ways = sum(comb(new.requests, n) * comb(old.requests, failed - n) for n in range(new.errors, failed + 1))
-        assert chance(new, old) == pytest.approx(ways / comb(new.requests + old.requests, failed), rel=1e-4)
+        assert p_value(new, old) == pytest.approx(ways / comb(new.requests + old.requests, failed), rel=1e-4)
 
 
 def test_an_application_behind_nginx_is_judged_by_the_responses_of_nginx() -> None:

@@ -21,7 +21,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.losses import ReplacementBudget
-from orchestrator.core.queries.restarts import backoff, failures_up_to, restart_at
+from orchestrator.core.queries.restarts import backoff, failures_in_a_row, restart_at
 from orchestrator.core.store import Create, Snapshot
 
 END = 1_000
@@ -52,9 +52,9 @@ def test_the_backoff_doubles_to_a_minute(failures: int, seconds: float) -> None:
 
 
 def test_a_task_that_ran_for_long_resets_the_backoff() -> None:
-    assert failures_up_to(ended(failures=6, ran=61)) == 0
-    assert failures_up_to(ended(failures=6, ran=59)) == 7
-    assert failures_up_to(ended(failures=6)) == 7, "it never ran"
+    assert failures_in_a_row(ended(failures=6, ran=61)) == 0
+    assert failures_in_a_row(ended(failures=6, ran=59)) == 7
+    assert failures_in_a_row(ended(failures=6)) == 7, "it never ran"
 
 
 @pytest.mark.parametrize("state", [TASK_STATE_FAILED, TASK_STATE_REJECTED, TASK_STATE_COMPLETE])

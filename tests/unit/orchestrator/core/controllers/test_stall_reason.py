@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.controllers.stall_reason import reason_of, stall_reason
+from orchestrator.core.controllers.stall_reason import stall_reason, task_stall_reason
 from tests.unit.orchestrator.core.controllers.test_progress import (
     FAILED,
     NOW,
@@ -85,7 +85,7 @@ def test_what_should_not_proceed_has_no_obstacle() -> None:
 def test_the_progress_and_the_list_of_tasks_say_it() -> None:
     slow = task(2, STARTING, health=types.HEALTH_STATE_STARTING, age=9)
     assert measured(service(), task(1), slow).message == "web.2: its health check has not succeeded yet"
-    assert reason_of(snapshot(service(), slow), slow, NOW) == "its health check has not succeeded yet"
+    assert task_stall_reason(snapshot(service(), slow), slow, NOW) == "its health check has not succeeded yet"
 
 
 def test_a_rollback_that_hurries_announces_no_monitor_period() -> None:
@@ -102,8 +102,11 @@ def test_a_slot_with_two_tasks_says_what_the_old_one_stays_for() -> None:
     prepared = task(1, types.TASK_STATE_PREPARING, id_="b", desired=READY, age=0)
     prepared.stop_first_reason = "n1 uses the host port already"
     state = snapshot(service(1), old, prepared)
-    assert reason_of(state, prepared, NOW) == "starts after the old task has stopped: n1 uses the host port already"
-    assert not reason_of(state, old, NOW)
+    assert (
+        task_stall_reason(state, prepared, NOW)
+        == "starts after the old task has stopped: n1 uses the host port already"
+    )
+    assert not task_stall_reason(state, old, NOW)
 
 
 @pytest.mark.parametrize("has_started", [False, True])

@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import NODE_CAUSE_UNFIT, NODE_STATE_DOWN, NODE_STATE_REA
 from orchestrator.core.consensus import Member
 from orchestrator.core.identity import enrolment
 from orchestrator.core.identity.authority import DAY, RootAuthority, Subject, join_token
-from orchestrator.core.identity.rejoins import returning_node
+from orchestrator.core.identity.rejoins import authorize_rejoin
 from orchestrator.core.identity.revocation import is_revoked
 from orchestrator.core.raft import membership, recovery
 from orchestrator.core.store import Remove, Update, copy_of, kinds
@@ -98,7 +98,7 @@ async def test_a_locked_manager_rejoins_beside_its_agent_unless_it_votes(host: H
     host.expire("m1", Role.MANAGER)
     request = RejoinRequest(certificate_pem=host.files.read().certificate)
     with pytest.raises(PermissionDenied, match="is alive"):
-        returning_node(host.cluster.store.snapshot(), request, MANAGER, ["m1"], time.time())
+        authorize_rejoin(host.cluster.store.snapshot(), request, MANAGER, ["m1"], time.time())
     assert (await host.rejoins(host.cluster.token(MANAGER))).role is Role.MANAGER
 
 
@@ -160,7 +160,7 @@ async def test_what_a_manager_signs_for_itself_counts_only_while_it_is_a_member(
     host: Host, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     paths, member, store, now = ManagerPaths(tmp_path, tmp_path), Member(name, ""), host.cluster.store, time.time()
-    recovery.export(tmp_path / "saved", 9, 1, membership.initial([member]), store.capture())
+    recovery.export(tmp_path / "saved", 9, 1, membership.initial_configuration([member]), store.capture())
     paths.raft.mkdir(parents=True)
     recovery.restore(tmp_path / "saved", paths.raft, member, data_key=paths.data_key)
     host.expire(name, Role.MANAGER)

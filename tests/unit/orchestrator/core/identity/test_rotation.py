@@ -26,9 +26,9 @@ from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlServicer_to_server
 
 from orchestrator.core.identity import rotation
-from orchestrator.core.identity.authority import RootAuthority, join_token, key_pem, successor
+from orchestrator.core.identity.authority import RootAuthority, create_successor, join_token, key_pem
 from orchestrator.core.identity.membership import bootstrap_objects, new_node
-from orchestrator.core.identity.rotation import check_may_rotate, progress, rotating, step
+from orchestrator.core.identity.rotation import check_may_rotate, is_rotating, progress, step
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from tests.support.clock import ManualClock
 from tests.support.waiting import until
@@ -99,7 +99,7 @@ async def accepts(server: TlsMaterial, client: TlsMaterial) -> bool:
 @pytest.mark.parametrize("own", [lambda: (b"", b""), own_ca], ids=["a new CA", "the user's own CA"])
 async def test_members_accept_one_another_at_every_step(own: Callable[[], tuple[bytes, bytes]]) -> None:
     former = RootAuthority.create("cluster1", NOW)
-    during = successor(former, *own(), NOW)
+    during = create_successor(former, *own(), NOW)
     state = during.state()
     after = RootAuthority("cluster1", pem_of(ders_of(state.certificate_pem)[0]), state.private_key_pem)
     not_yet, renewed, dropped = node_of(former), node_of(during), node_of(after)
@@ -114,9 +114,9 @@ async def test_members_accept_one_another_at_every_step(own: Callable[[], tuple[
 
 def test_a_generated_ca_succeeds_the_users_own() -> None:
     own = RootAuthority("c", *own_ca())
-    node_of(successor(own, b"", b"", NOW))
+    node_of(create_successor(own, b"", b"", NOW))
     with pytest.raises(InvalidArgument, match="rotate once without --ca-cert"):
-        successor(own, *own_ca("Another Inc."), NOW)
+        create_successor(own, *own_ca("Another Inc."), NOW)
 
 
 def test_what_is_no_ca_is_refused() -> None:
@@ -132,7 +132,7 @@ def test_what_is_no_ca_is_refused() -> None:
         (own_ca(days=100), "expires within a year"),
     ):
         with pytest.raises(InvalidArgument, match=sentence):
-            successor(former, *pems, NOW)
+            create_successor(former, *pems, NOW)
 
 
 # ------------------------------------------------------------------------------------------------------- the leader's part
@@ -158,7 +158,7 @@ def begun(former: RootAuthority) -> Snapshot:
     assert snapshot.cluster is not None
     cluster = copy_of(snapshot.cluster)
     cluster.certificates.add(serial="01", name="ann").issued_at.FromSeconds(int(NOW) - 100)
-    cluster.ca.CopyFrom(successor(former, b"", b"", NOW).state())
+    cluster.ca.CopyFrom(create_successor(former, b"", b"", NOW).state())
     cluster.ca.rotated_at.FromSeconds(int(NOW))
     cluster.certificates.add(serial="02", name="ann").issued_at.FromSeconds(int(NOW) + 100)
     return snapshot.with_changes([Update(cluster)])
@@ -182,7 +182,7 @@ def test_the_former_ca_is_dropped_when_all_nodes_have_renewed(begun: Snapshot, f
     both = renew(one, "w1")
     ended = both.with_changes(step(both, NOW, SECRET).changes)
     assert ended.cluster is not None and begun.cluster is not None
-    assert not rotating(ended.cluster) and progress(ended) is None
+    assert not is_rotating(ended.cluster) and progress(ended) is None
     assert begun.cluster.ca.certificate_pem == ended.cluster.ca.certificate_pem + former.certificate_pem
     assert [each.serial for each in ended.cluster.certificates] == ["02"]
     assert step(ended, NOW, SECRET).changes == ()
@@ -236,6 +236,6 @@ async def test_the_leader_ends_the_rotation_after_a_failed_write(
     monkeypatch.setattr(rotation, "RETRY", 0)
     keeper = rotation.RotationKeeper(api.store, api.transactions, clock=ManualClock(NOW + 91 * DAY), new_secret=SECRET)
     keeping = asyncio.create_task(keeper.run())
-    await until(lambda: keeping.done() or not rotating(api.snapshot.cluster))
+    await until(lambda: keeping.done() or not is_rotating(api.snapshot.cluster))
     assert not keeping.done() and commit.await_count == 2
     await cancel_and_wait(keeping)

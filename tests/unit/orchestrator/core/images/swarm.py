@@ -78,7 +78,7 @@ class Swarm:
     def deploy(self, service_id: str, name: str, *, kept: int = 10) -> None:
         """Creates or updates a service, which keeps its newest `kept` revisions."""
         container = types.ContainerSpec(
-            image=name, image_digest=publishing.named(self.snapshot, name).id, image_in_swarm=True
+            image=name, image_digest=publishing.find_image(self.snapshot, name).id, image_in_swarm=True
         )
         spec, number = types.ServiceSpec(name=service_id, task=types.TaskSpec(container=container)), self._number()
         revision = types.ServiceRevision(id=f"r{number}", service_id=service_id, number=number, spec=spec)

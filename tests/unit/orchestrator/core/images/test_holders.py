@@ -12,7 +12,7 @@ from orchestrator.api.nodes.losses import removal_warnings
 from orchestrator.core.images import catalog, garbage, holders, publishing
 from orchestrator.core.images.holders import FETCH_TIMEOUT, REMOVAL_DELAY, SETTLE_DELAY
 from orchestrator.core.store import Remove, Update, copy_of, kinds
-from orchestrator.features.findings.cluster.limits import NEAR
+from orchestrator.features.findings.cluster.limits import NEAR_LIMIT_SHARE
 from orchestrator.features.findings.workloads.images import image_findings
 from tests.unit.orchestrator.core.images.swarm import Swarm, image_id, variant
 
@@ -301,12 +301,12 @@ def test_garbage_stays_while_the_cleanup_is_delayed_and_is_listed_beforehand(mon
     swarm = Swarm("a", "b")
     delay_cleanup(swarm, True)
     deploy_many(swarm, range(15))
-    found = garbage.beyond_limits(swarm.snapshot, swarm.now)
+    found = garbage.garbage_beyond_limits(swarm.snapshot, swarm.now)
     assert [image.names[0].name for image in found.images] == ["shop:0", "shop:1"]
     assert found.names == ["worker:0", "worker:1"]
     swarm.settle(2 * garbage.EXPENDABLE_AGE)
     assert len(names(swarm, "shop")) == len(names(swarm, "worker")) == 15
-    assert len(garbage.beyond_limits(swarm.snapshot, swarm.now).images) == len(expendable(swarm)) == 5
+    assert len(garbage.garbage_beyond_limits(swarm.snapshot, swarm.now).images) == len(expendable(swarm)) == 5
 
     delay_cleanup(swarm, False)
     swarm.settle()
@@ -316,7 +316,10 @@ def test_garbage_stays_while_the_cleanup_is_delayed_and_is_listed_beforehand(mon
 
 
 def test_a_delayed_cleanup_lets_no_deployment_reach_the_limits_of_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert garbage.MOST_EXPENDABLE < NEAR * publishing.MAX_IMAGES and garbage.MOST_NAMES < NEAR * publishing.MAX_NAMES
+    assert (
+        garbage.MOST_EXPENDABLE < NEAR_LIMIT_SHARE * publishing.MAX_IMAGES
+        and garbage.MOST_NAMES < NEAR_LIMIT_SHARE * publishing.MAX_NAMES
+    )
     monkeypatch.setattr(garbage, "MOST_EXPENDABLE", 5)
     monkeypatch.setattr(garbage, "MOST_NAMES", 12)
     swarm = Swarm("a", "b")

@@ -8,7 +8,7 @@ from swarm.v1.image_peers_pb2 import LocateImageRequest as Request
 
 from orchestrator.api.images.tracker import PERMIT_VALIDITY, TrackerService
 from orchestrator.core.images.tracker import MAX_PULLS, OVERDUE, RETENTION, Advice, Key, Tracker
-from orchestrator.core.images.tracker_rights import likely_holders, may_have
+from orchestrator.core.images.tracker_rights import likely_holders, may_fetch_image
 from tests.support.clock import ManualClock
 from tests.support.image_world import World
 
@@ -85,7 +85,9 @@ def test_who_may_have_which_image(node, permitted, allowed):
         world.add_task("runs", digest)
         world.add_task("finished", digest, types.TASK_STATE_FAILED)
     asking = world.snapshot.nodes.get(node)
-    assert {n for n, each in digests.items() if may_have(world.snapshot, asking, each, permitted=permitted)} == allowed
+    assert {
+        n for n, each in digests.items() if may_fetch_image(world.snapshot, asking, each, permitted=permitted)
+    } == allowed
 
 
 def test_likely_holders_run_the_image_on_the_same_architecture():

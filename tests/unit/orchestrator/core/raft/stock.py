@@ -8,9 +8,9 @@ from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from orchestrator.core.raft.engine import prepare_library, ticking
+from orchestrator.core.raft.engine import prepare_library, use_library_clock
 
-prepare_library()  # the library asks for the time where `ticking` can answer
+prepare_library()  # the library asks for the time where `use_library_clock` can answer
 
 LEADER = 2
 
@@ -71,7 +71,7 @@ class StockCluster:
     def add(self, name: str, others: str, **options: Any) -> Register:
         transport = self.transports[name] = _StockTransport(self, name, list(others))
         conf = SyncObjConf(autoTick=False, useFork=False, **{"logCompactionMinEntries": 10**9, **options})
-        with ticking(lambda: self.now):
+        with use_library_clock(lambda: self.now):
             member = self.members[name] = Register(
                 Node(name), [Node(other) for other in others], conf, nodeClass=Node, transport=transport
             )
@@ -87,13 +87,13 @@ class StockCluster:
 
     def tick(self, *names: str, seconds: float = 0.11) -> None:
         self.now += seconds
-        with ticking(lambda: self.now):
+        with use_library_clock(lambda: self.now):
             for name in names:
                 self.members[name].doTick(0)
 
     def deliver(self, source: str, target: str, count: int | None = None) -> int:
         link, done = self.links[source, target], 0
-        with ticking(lambda: self.now):
+        with use_library_clock(lambda: self.now):
             while link and (count is None or done < count):
                 transport = self.transports[target]
                 node = transport.nodes.get(source, Node(source))

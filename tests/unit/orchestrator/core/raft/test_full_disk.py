@@ -15,7 +15,7 @@ from orchestrator.core.raft.disk import DiskFull, LocalDirectory
 from orchestrator.core.raft.journal import Journal
 from orchestrator.core.raft.snapshots import SnapshotStore
 
-INITIAL = membership.initial([Member("a", "a:1")])
+INITIAL = membership.initial_configuration([Member("a", "a:1")])
 
 FullOnce = Callable[[str, Callable[..., bool], int], None]
 

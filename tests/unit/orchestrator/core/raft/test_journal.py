@@ -16,7 +16,7 @@ from orchestrator.core.raft.journal import Journal
 from orchestrator.core.raft.replay import JournalDamaged
 from tests.simulation.raft.virtual_disk import Crashed, VirtualDirectory
 
-INITIAL = membership.initial([Member("a", "a:1")])
+INITIAL = membership.initial_configuration([Member("a", "a:1")])
 
 
 @pytest.fixture(autouse=True)

@@ -54,7 +54,7 @@ async def test_only_a_single_voter_reads_without_its_tick_thread(lab: Lab, monke
     core = first.node._core
     assert core is not None
     written = await first.node.propose(b"one", timeout=60)
-    await until(core.read_alone)
+    await until(core.single_voter_read_index)
     monkeypatch.setattr(core, "read", lambda _done: None)
     assert await first.node.read_barrier(timeout=20) >= written.index
 

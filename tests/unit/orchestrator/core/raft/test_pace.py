@@ -13,7 +13,7 @@ from tests.simulation.raft.virtual_disk import VirtualDirectory
 from tests.support.waiting import until
 from tests.unit.orchestrator.core.raft.conftest import Lab
 
-INITIAL = membership.initial([Member("a", "a:1")])
+INITIAL = membership.initial_configuration([Member("a", "a:1")])
 
 
 def test_a_snapshot_is_synced_as_it_grows() -> None:

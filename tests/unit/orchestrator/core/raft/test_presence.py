@@ -4,7 +4,7 @@ import queue
 
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.core.raft.presence import LONGEST, Presence
+from orchestrator.core.raft.presence import MAX_KEEPALIVE_SECONDS, Presence
 from tests.support.clock import ManualClock
 from tests.support.waiting import TIMEOUT, eventually
 
@@ -40,7 +40,7 @@ def test_it_speaks_only_while_the_disk_holds_the_member_for_long() -> None:
     clock.advance(0.06)
     presence.send_keepalives()
     assert sent == [("b", 7, True), ("c", 7, True)]
-    clock.advance(LONGEST)
+    clock.advance(MAX_KEEPALIVE_SECONDS)
     presence.send_keepalives()
     assert len(sent) == 2  # a disk that hangs for good costs the leadership
     presence.end()

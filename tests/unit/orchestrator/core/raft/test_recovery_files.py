@@ -23,7 +23,7 @@ from tests.simulation.raft.virtual_disk import VirtualDirectory
 from tests.unit.orchestrator.core.raft.conftest import Log
 
 ME = Member("a", "a:1")
-THREE = membership.initial([Member(name, f"{name}:1") for name in "abc"])
+THREE = membership.initial_configuration([Member(name, f"{name}:1") for name in "abc"])
 
 
 class NoLinks(Links):
@@ -42,10 +42,10 @@ class NoLinks(Links):
 class NullObserver:
     """Wants to know nothing."""
 
-    def disk_begins(self, peers: list[str], message: pb.RaftMessage) -> None:
+    def disk_sync_started(self, peers: list[str], message: pb.RaftMessage) -> None:
         pass
 
-    def disk_ended(self) -> None:
+    def disk_sync_ended(self) -> None:
         pass
 
     def leadership_changed(self, leadership: Leadership) -> None:
@@ -63,7 +63,7 @@ def started(directory: RaftDirectory, machine: Log) -> Core:
     """A member, as a manager's start opens it."""
     return Core(
         MemberNode(ME.node_id, ME.address),
-        journal=Journal(directory, membership.initial(())),
+        journal=Journal(directory, membership.initial_configuration(())),
         snapshots=SnapshotStore(directory),
         machine=machine,
         links=NoLinks(),

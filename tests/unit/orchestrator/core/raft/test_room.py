@@ -2,7 +2,7 @@
 
 import pytest
 
-from orchestrator.core.raft.room import Voter, obstacle, successor
+from orchestrator.core.raft.room import Voter, successor, why_no_majority_can_write
 
 
 def voters(states: str) -> list[Voter]:
@@ -23,12 +23,12 @@ def test_the_next_leader_has_room_and_a_majority_without_the_first(states: str, 
 
 @pytest.mark.parametrize("states", ["www", "wwa", "waa", "wwf", "fww"])
 def test_nothing_is_in_the_way_where_a_majority_can_write_or_disks_are_not_the_reason(states: str) -> None:
-    assert obstacle(voters(states)) == ""
+    assert why_no_majority_can_write(voters(states)) == ""
 
 
 def test_the_full_disks_and_the_absent_managers_are_named_with_the_numbers() -> None:
-    assert obstacle(voters("wfa")) == (
+    assert why_no_majority_can_write(voters("wfa")) == (
         "there is no room on the disk of manager m2 (10.0.0.2:2378), manager m3 (10.0.0.3:2378) cannot be reached: of 3 "
         "managers only 1 could store a write and 2 are needed; free some space there"
     )
-    assert "of managers m2 (10.0.0.2:2378) and m3 (10.0.0.3:2378): of 3" in obstacle(voters("wff"))
+    assert "of managers m2 (10.0.0.2:2378) and m3 (10.0.0.3:2378): of 3" in why_no_majority_can_write(voters("wff"))

@@ -14,7 +14,7 @@ from orchestrator.core.raft.sealing import KEY_BYTES, Sealed, Sealer, sealer_fro
 from orchestrator.core.raft.snapshots import SnapshotDamaged, SnapshotStore
 from tests.simulation.raft.virtual_disk import VirtualDirectory
 
-INITIAL = membership.initial([Member("a", "a:1")])
+INITIAL = membership.initial_configuration([Member("a", "a:1")])
 SECRET = b"\0a secret that nobody may read"
 
 

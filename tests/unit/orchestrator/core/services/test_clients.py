@@ -7,7 +7,7 @@ from swarm.basics.names import STACK_LABEL
 from swarm.v1.types_pb2 import Config, FileSpec, Service
 
 from orchestrator.core.services import clients
-from orchestrator.core.services.clients import clients_at
+from orchestrator.core.services.clients import clients_using_ports
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 
 
@@ -38,7 +38,7 @@ def test_a_client_names_the_address_in_a_setting_or_a_config(text: str, is_named
     web = service("web", setting=text)
     web.spec.task.networks.add(network="back", aliases=["api"])
     others = service("env", setting=text), service("file", config="c"), service("stranger", "blog", text, "c")
-    found = clients_at(snapshot_of(b"\xff\0\n" + text.encode(), web, *others), web, {8000})
+    found = clients_using_ports(snapshot_of(b"\xff\0\n" + text.encode(), web, *others), web, {8000})
     assert {each.id for each in found} == ({"env", "file"} if is_named else set())
 
 
@@ -47,5 +47,5 @@ def test_a_release_searches_a_config_only_once(monkeypatch: pytest.MonkeyPatch) 
     services = [service(f"s{number}", config="c") for number in range(20)]
     first = snapshot_of(b"s0:80", *services)
     for snapshot in (first, first.with_changes([Update(copy_of(first.services["s1"]))])):
-        assert [len(list(clients_at(snapshot, each, {80}))) for each in services] == [19] + [0] * 19
+        assert [len(list(clients_using_ports(snapshot, each, {80}))) for each in services] == [19] + [0] * 19
     assert search.call_args_list == [call(b"s0:80")]

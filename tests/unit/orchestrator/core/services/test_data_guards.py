@@ -7,10 +7,10 @@ from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import DATABASE_LABEL, STACK_LABEL
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.services.databases import is_other_version, may_have_written, opened_revision
+from orchestrator.core.services.databases import is_other_version, last_writing_revision, may_have_written
 from orchestrator.core.store import Create, Snapshot, copy_of
 from orchestrator.core.volumes.single_writers import check_regained_volumes
-from orchestrator.features.delivery.releases.left_data import left_data
+from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
 from orchestrator.stacks.model import Stack
 from tests.unit.orchestrator.api.volumes.test_moves import service, world
 
@@ -67,7 +67,7 @@ def test_which_revision_has_opened_the_data(image: str, status: dict[str, Any], 
         task = types.Task(id=f"t{number}", service_id="db", revision_id=revision.id, slot=1, status=reported)
         task.meta.created_index = number
         snapshot = snapshot.with_changes([Create(revision), Create(task)])
-    assert opened_revision(snapshot, db).id == opened
+    assert last_writing_revision(snapshot, db).id == opened
 
 
 @pytest.mark.parametrize("options", [{}, {"type": "nfs", "device": ":/uploads"}], ids=["local", "NFS"])
@@ -76,7 +76,7 @@ def test_an_application_leaves_data_if_no_service_mounts_its_volume_any_more(opt
     web.spec.labels.update({STACK_LABEL: "shop", DATABASE_LABEL: "false"})
     web.spec.task.container.mounts[0].volume.spec.options.update(options)
     stack = Stack("shop", services=[service("shop_web", "").spec])
-    (said,) = left_data(world(web), stack, prune=True)
+    (said,) = describe_data_left_behind(world(web), stack, prune=True)
     assert said == "shop_web has data in shop_uploads, and would start without that data at /data"
 
 

@@ -10,7 +10,7 @@ import pytest
 from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.store import Create, Snapshot
-from orchestrator.core.store.collector import exempt_store, paused
+from orchestrator.core.store.collector import exempt_store, gc_paused
 
 
 @pytest.fixture(autouse=True)
@@ -62,14 +62,14 @@ def test_a_cycle_that_lived_through_many_writes_is_freed_with_its_snapshot() -> 
 
 
 def test_the_collector_pauses_and_resumes_also_after_an_error() -> None:
-    with pytest.raises(ValueError), paused():
+    with pytest.raises(ValueError), gc_paused():
         assert not gc.isenabled()
         raise ValueError
     assert gc.isenabled()
 
 
 def test_what_a_restore_made_is_frozen_before_the_collector_resumes() -> None:
-    with paused():
+    with gc_paused():
         snapshot = with_tasks(1_000)
     assert len(gc.get_objects()) < len(snapshot.tasks) / 10
 

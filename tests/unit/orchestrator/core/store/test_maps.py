@@ -12,16 +12,16 @@ from orchestrator.core.store import Create, Remove, Snapshot, kinds, maps, persi
 def test_every_version_keeps_its_entries(size: int) -> None:
     dice = random.Random(size)
     model = dict.fromkeys(range(size), 0)
-    versions = [(maps.closed(dict(model)), dict(model))]
+    versions = [(maps.finish_draft(dict(model)), dict(model))]
     for _ in range(10):
-        draft = maps.opened(versions[-1][0])
+        draft = maps.open_draft(versions[-1][0])
         for key in dice.choices(range(size - 10, size + 30), k=30):
             if key in model and dice.random() < 0.5:
                 del model[key], draft[key]
             else:
                 model[key] = draft[key] = dice.randrange(3)
             assert draft.get(key) == model.get(key)
-        versions.append((maps.closed(draft), dict(model)))
+        versions.append((maps.finish_draft(draft), dict(model)))
     for version, expected in versions:
         assert dict(version.items()) == expected
 

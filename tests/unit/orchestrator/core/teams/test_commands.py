@@ -18,7 +18,7 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.console.usage import read_history
 from orchestrator.core.store import Create, Update, copy_of, kinds
-from orchestrator.core.teams.sight import hides
+from orchestrator.core.teams.sight import is_hidden_from
 from orchestrator.features.delivery.releases.progression import advance
 from tests.support.members import served_to_members, with_rights
 from tests.unit.orchestrator.api.support import DIGEST, ServedApi
@@ -206,7 +206,7 @@ def test_a_registry_cannot_pin_the_image_of_another_team(swarm: Swarm) -> None:
 def test_the_id_of_another_service_is_hidden_but_a_typo_is_not(swarm: Swarm) -> None:
     id_ = swarm.run("admin", "service create -d --name billing --domain pay.test,port=80 nginx").split()[0]
     own = swarm.run("ann", "service create -d --name shop-web nginx").split()[0]
-    is_hidden = partial(hides, swarm.served.api.snapshot, with_rights(Peer("ann", Role.USER, "c")))
+    is_hidden = partial(is_hidden_from, swarm.served.api.snapshot, with_rights(Peer("ann", Role.USER, "c")))
     assert all(map(is_hidden, ("billing", "billing.1", "pay.test", id_, id_[:12], "blog_removed")))
     assert not any(map(is_hidden, ("", "biling", "shop-wbe", own, id_[0])))
 

@@ -16,7 +16,7 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 from orchestrator.core.store import Create, Snapshot, Store, kinds
 from orchestrator.core.teams.admission import check_spec
 from orchestrator.core.teams.pushes import foreign_uses
-from orchestrator.core.teams.sources import check_published, limited_build
+from orchestrator.core.teams.sources import check_published, limit_build_request
 from orchestrator.features.delivery.releases import recipes
 
 PUSH = Peer("git:blog", Role.USER, "c", session="d", followed_stack="blog")
@@ -133,7 +133,7 @@ def test_a_limited_use_opens_nothing_more(now: str, pushed: types.ServiceSpec) -
 
 def build(snapshot: Snapshot, tag: str, network: str = "") -> BuildOptions:
     asked = BuildInput(options=BuildOptions(tags=[tag], network=network)).SerializeToString()
-    return BuildInput.FromString(limited_build(snapshot, PUSH, asked)).options
+    return BuildInput.FromString(limit_build_request(snapshot, PUSH, asked)).options
 
 
 @pytest.mark.parametrize("tag", ["bank-web", "bank-new", "shop/web", "base", "nginx", "registry.test/old"])
@@ -187,6 +187,6 @@ def test_a_member_keeps_the_images_that_the_team_runs_and_the_shared_bases() -> 
 
 def test_a_built_image_belongs_to_the_owner_of_its_stack() -> None:
     stack = Stack(id="built", spec={"name": "shop"})
-    recipes.remember(swarm(), stack, {APP: "recipe"}, [service("shop", image="app", image_digest=APP), service()])
+    recipes.record_recipes(swarm(), stack, {APP: "recipe"}, [service("shop", image="app", image_digest=APP), service()])
     assert stack.built == ["docker.io/library/app"]
     deploy_as_member(swarm(more=(stack,)), "app", APP)

@@ -15,7 +15,7 @@ from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.history import EventHistory
 from orchestrator.core.store.objects import StoreObject
-from orchestrator.core.volumes.waits import waits_for, why_missing, why_undecided
+from orchestrator.core.volumes.waits import status_for_slot_data, why_missing, why_undecided
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.nodes import losses
 from orchestrator.features.findings.storage.volumes import volume_findings
@@ -282,7 +282,7 @@ def test_a_database_that_waits_for_its_data_is_critical_and_the_way_out_is_named
         lost.status.state = types.NODE_STATE_DOWN
         snapshot = Snapshot().with_changes([Create(lost), Create(db)])
         data = types.SlotData(name="rows", node_id=lost.id)
-        snapshot = snapshot.with_changes([Create(pending(waits_for(snapshot, data, "is not ready")))])
+        snapshot = snapshot.with_changes([Create(pending(status_for_slot_data(snapshot, data, "is not ready")))])
         (found,) = service_findings(snapshot, NOW)
         return found
 

@@ -33,7 +33,7 @@ async def receiving(answer: str) -> AsyncIterator[tuple[str, list[str]]]:
 
 async def test_a_message_is_one_request_with_json() -> None:
     async with receiving("HTTP/1.1 204 No Content\r\n\r\n") as (url, requests):
-        await webhook.post(url, messages.plain("default", ["all is well"]))
+        await webhook.post(url, messages.text_message("default", ["all is well"]))
     (request,) = requests
     head, _, body = request.partition("\r\n\r\n")
     assert head.startswith("POST /hooks/secret?key=1 HTTP/1.1\r\n") and "Content-Type: application/json" in head
@@ -82,7 +82,7 @@ def test_other_urls_are_refused(url: str) -> None:
 
 def text_of(*problems: str) -> str:
     found = [Finding(type="service", name="web", problem=problem, severity="critical") for problem in problems]
-    text: str = json.loads(messages.about("shop", SettledChanges(found, [])))["text"]
+    text: str = json.loads(messages.changes_message("shop", SettledChanges(found, [])))["text"]
     return text
 
 
@@ -119,6 +119,8 @@ def test_text_of_containers_makes_no_link_picture_or_mention(markup: str) -> Non
     ],
 )
 def test_strict_receivers_get_only_the_text_that_fits(url: str, key: str, length: int) -> None:
-    assert json.loads(messages.for_receiver(url, messages.plain("shop", ["hello"]))) == {key: "Swarm shop: hello"}
-    text = json.loads(messages.for_receiver(url, messages.plain("shop", ["🔴" * 5000])))[key]
+    assert json.loads(messages.for_receiver(url, messages.text_message("shop", ["hello"]))) == {
+        key: "Swarm shop: hello"
+    }
+    text = json.loads(messages.for_receiver(url, messages.text_message("shop", ["🔴" * 5000])))[key]
     assert text.endswith("🔴…") and len(text.encode("utf-16-le")) <= 2 * length

@@ -9,14 +9,14 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 from swarm.v1.stacks_pb2 import Stack
 
-from orchestrator.core.controllers.planned_times import MAX_PERIODS, next_planned, note_run
+from orchestrator.core.controllers.planned_times import MAX_PERIODS, next_planned_time, record_run
 from orchestrator.core.store import Create, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.store.snapshot import Stamp, apply_changes
 from orchestrator.core.store.states import running_since
 from orchestrator.core.volumes.backups.dates import backed_up_at, next_date
 from orchestrator.core.volumes.backups.schedule import due_at
-from orchestrator.core.volumes.backups.sets import last_complete
+from orchestrator.core.volumes.backups.sets import last_complete_set_at
 from orchestrator.features.findings.cluster.clocks import future_findings
 from orchestrator.manager.clocks.stored_times import EVENTS, PROOFS, RETRIES, corrections
 
@@ -139,8 +139,8 @@ def test_a_backup_in_the_future_is_not_new_and_the_next_one_is_due() -> None:
 def test_later_backups_follow_a_wrong_date_and_show_their_true_age() -> None:
     later = volume(AHEAD, NOW - 600)
     assert next_date([later], NOW) == AHEAD + 1
-    assert last_complete([later], NOW) == last_complete([later, later], NOW) == NOW - 600
-    assert last_complete([volume(AHEAD, NOW, "the disk is full")], NOW) == 0
+    assert last_complete_set_at([later], NOW) == last_complete_set_at([later, later], NOW) == NOW - 600
+    assert last_complete_set_at([volume(AHEAD, NOW, "the disk is full")], NOW) == 0
     later.spec.backups.target = "/elsewhere"
     assert next_date([later], NOW) == NOW
 
@@ -148,12 +148,12 @@ def test_later_backups_follow_a_wrong_date_and_show_their_true_age() -> None:
 def test_a_job_continues_and_later_skips_the_times_for_which_it_ran_too_early() -> None:
     service = job()
     for planned in NOW - MINUTE, NOW, AHEAD, AHEAD + MINUTE, AHEAD + 2 * MINUTE:
-        note_run(service, planned)
+        record_run(service, planned)
     service.schedule_status.decided_until.CopyFrom(timestamp(AHEAD + 2 * MINUTE))
     after = corrected(swarm(service))
     service = after.services["j"]
-    assert next_planned(service, seconds_of(service.schedule_status.decided_until)) == NOW + MINUTE
-    assert next_planned(service, AHEAD - 1) == AHEAD + 3 * MINUTE
+    assert next_planned_time(service, seconds_of(service.schedule_status.decided_until)) == NOW + MINUTE
+    assert next_planned_time(service, AHEAD - 1) == AHEAD + 3 * MINUTE
     assert not list(future_findings(after, NOW))
     assert [each.kind for each in future_findings(after, AHEAD - 1)] == ["runs-ahead"]
 
@@ -161,7 +161,7 @@ def test_a_job_continues_and_later_skips_the_times_for_which_it_ran_too_early() 
 def test_many_missed_runs_neither_grow_the_record_nor_close_the_gap() -> None:
     service, times = job(), [start + 2 * MINUTE * count for start in (NOW - DAY, AHEAD) for count in range(30)]
     for planned in times:
-        note_run(service, planned)
+        record_run(service, planned)
     assert len(service.schedule_status.ran) == MAX_PERIODS
-    assert next_planned(service, NOW) == NOW + MINUTE
-    assert all(next_planned(service, planned - 1) > planned for planned in times)
+    assert next_planned_time(service, NOW) == NOW + MINUTE
+    assert all(next_planned_time(service, planned - 1) > planned for planned in times)

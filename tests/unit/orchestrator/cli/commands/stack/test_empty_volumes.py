@@ -13,8 +13,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import FindNodeVolumeResponse
 
 from orchestrator.core.store import SetTaskStatus, Update, copy_of
-from orchestrator.features.delivery.releases.contents import captured
-from orchestrator.features.delivery.releases.left_data import left_data
+from orchestrator.features.delivery.releases.contents import capture_stack
+from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.cli.commands.stack.test_releases import SilentAgent, Swarm
 
@@ -193,12 +193,12 @@ def test_a_push_waits_even_if_another_service_keeps_the_volume(swarm: Swarm) -> 
     site = f"{{image: 'web:1', volumes: ['data:/data'], labels: {{swarm.database: 'false'}}, deploy: {QUICK}}}"
     swarm.deploy(f"services: {{a: {site}, b: {site}}}\nvolumes: {{data: }}")
     snapshot = swarm.api.snapshot
-    stack = captured(snapshot, "s")
+    stack = capture_stack(snapshot, "s")
     stack.services[0].task.container.mounts[0].source = "s_date"
-    assert left_data(snapshot, stack, prune=True) == [
+    assert describe_data_left_behind(snapshot, stack, prune=True) == [
         "s_a would get the empty volume s_date at /data, but its data is in s_data"
     ]
-    assert not left_data(snapshot, stack, prune=True, empty={"s_data"})
+    assert not describe_data_left_behind(snapshot, stack, prune=True, empty={"s_data"})
 
 
 def test_one_service_needs_yes_too_but_other_clients_get_a_warning(swarm: Swarm) -> None:

@@ -236,7 +236,7 @@ async def test_a_change_on_a_network_concerns_only_the_nodes_on_it() -> None:
     diff = mirrors.apply(snapshot, [(kinds.TASK, "t1")])
     assert diff is not None
     assert diff.concerned() == {"n1", "n2"}
-    assert diff.programming() == {"n1", "n2"}
+    assert diff.nodes_that_must_acknowledge() == {"n1", "n2"}
     assert list(diff.of("n2")) == [wire.endpoint_key(BACK, "t1")]
     assert set(diff.of("n1")) == {wire.endpoint_key(BACK, "t1"), wire.task_key("t1")}
     assert diff.of("n3") == {}
@@ -249,7 +249,7 @@ async def test_a_change_on_the_ingress_network_concerns_every_node() -> None:
     diff = mirrors.apply(await world.commit(Create(task("t1", "n1", INGRESS))), [(kinds.TASK, "t1")])
     assert diff is not None
     assert diff.concerned() is None
-    assert diff.programming() is None
+    assert diff.nodes_that_must_acknowledge() is None
     assert wire.endpoint_key(INGRESS, "t1") in diff.of("n3")
 
 
@@ -261,7 +261,7 @@ async def test_a_new_node_is_a_peer_of_all_others_and_not_of_itself() -> None:
     assert diff is not None
     assert list(diff.of("n1")) == [wire.peer_key("n4")]
     assert diff.of("n4") == {}
-    assert diff.programming() == set()  # no node's endpoint table changes
+    assert diff.nodes_that_must_acknowledge() == set()  # no node's endpoint table changes
 
 
 async def test_a_service_that_is_being_removed_has_no_name_any_more() -> None:

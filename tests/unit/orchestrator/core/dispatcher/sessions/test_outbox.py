@@ -11,7 +11,7 @@ from tests.support.waiting import idle
 
 
 def peer(node_id: str, name: str = "") -> bytes:
-    return wire.changed(dispatcher.AssignedObject(peer=dispatcher.NodePeer(node_id=node_id, name=name)))
+    return wire.change_fragment(dispatcher.AssignedObject(peer=dispatcher.NodePeer(node_id=node_id, name=name)))
 
 
 def made(*, enqueue=lambda outbox, urgent: None) -> Outbox:
@@ -60,7 +60,9 @@ def test_of_changes_and_numbers_the_newest_are_sent_once() -> None:
     outbox = made()
     said(outbox)
     outbox.add(1, 11, {wire.peer_key("n1"): peer("n1", "old"), wire.peer_key("n2"): peer("n2")})
-    outbox.add(1, 12, {wire.peer_key("n1"): peer("n1", "new"), wire.peer_key("n2"): wire.removed(wire.peer_key("n2"))})
+    outbox.add(
+        1, 12, {wire.peer_key("n1"): peer("n1", "new"), wire.peer_key("n2"): wire.removal_fragment(wire.peer_key("n2"))}
+    )
     for number in (4, 9, 7):
         outbox.acknowledge(number)
         outbox.watermark(number)

@@ -2,7 +2,7 @@
 
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.dispatcher.sessions.settings import SettingsSource, period_of
+from orchestrator.core.dispatcher.sessions.settings import SettingsSource, heartbeat_period_for
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from tests.unit.orchestrator.core.dispatcher.worlds import World, node
 
@@ -31,8 +31,8 @@ async def test_every_session_hears_of_managers_and_only_its_own_hears_of_a_worke
 async def test_agents_beat_more_slowly_if_the_managers_need_long_for_an_election() -> None:
     """They would turn to other managers, which know no leader either, before the next one is elected."""
     snapshot = await World().initialize(3)
-    assert period_of(snapshot, 0.6) == 1.0
-    assert period_of(snapshot, 6.0) == 6.0
+    assert heartbeat_period_for(snapshot, 0.6) == 1.0
+    assert heartbeat_period_for(snapshot, 6.0) == 6.0
 
 
 async def test_every_session_gets_the_logins_for_registries() -> None:

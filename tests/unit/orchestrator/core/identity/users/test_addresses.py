@@ -30,7 +30,7 @@ def test_addresses_are_read_as_printed_and_others_only_refused(address: LoginAdd
 
 
 def succession(former: RootAuthority, successor: RootAuthority, signed: bytes = b"") -> Succession:
-    signed = signed or former.succeeded_by(successor, NOW).state().cross_signed_pem
+    signed = signed or former.cross_sign(successor, NOW).state().cross_signed_pem
     return Succession(
         former_pem=former.certificate_pem, cross_signed_pem=signed, successor_pem=successor.certificate_pem
     )

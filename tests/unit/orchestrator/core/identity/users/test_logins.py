@@ -37,7 +37,7 @@ async def issue(api: Api, type_: int, expires_at: float, *, ends_at: float = 0.0
 async def use(api: Api, token: str, now: float) -> str:
     """The session's token. Empty if the login is refused."""
     try:
-        login = logins.by_token(api.snapshot, token, api.ids() + api.ids(), now)
+        login = logins.log_in_by_token(api.snapshot, token, api.ids() + api.ids(), now)
     except Unauthenticated:
         return ""
     await api.transactions.update(lambda _: login.changes)
@@ -60,19 +60,19 @@ async def test_no_use_extends_a_token_or_the_link_of_a_limited_session(api: Api)
 
 async def test_a_revocation_that_missed_a_new_link_is_decided_again(api: Api) -> None:
     token = await issue(api, Credential.SESSION, DAY)
-    _, session = credentials.proven_by(api.snapshot, token, 0)
-    await api.transactions.commit([credentials.hold(api.snapshot, session.id, 0)])
+    _, session = credentials.verify_token(api.snapshot, token, 0)
+    await api.transactions.commit([credentials.guard_against_revocation(api.snapshot, session.id, 0)])
     with pytest.raises(Conflict):
         await api.transactions.commit([credentials.end(session)])
 
 
 async def test_a_session_that_was_revoked_meanwhile_makes_no_link(api: Api) -> None:
     token = await issue(api, Credential.SESSION, DAY)
-    _, session = credentials.proven_by(api.snapshot, token, 0)
+    _, session = credentials.verify_token(api.snapshot, token, 0)
     await api.transactions.commit([credentials.end(session)])
     for session_id in (session.id, "removed"):
         with pytest.raises(Unauthenticated, match="your session has ended; ask an administrator"):
-            credentials.hold(api.snapshot, session_id, 0)
+            credentials.guard_against_revocation(api.snapshot, session_id, 0)
 
 
 async def test_credentials_do_not_pile_up(api: Api) -> None:
@@ -95,7 +95,7 @@ async def test_lists_tell_who_can_log_in_and_who_did(api: Api) -> None:
     assert (standing(start), standing(start + DAY)) == (("invitation", "-"), ("invitation expired", "-"))
     token = await issue(api, Credential.TOKEN, start + 5 * DAY, now=start + DAY)
     await use(api, token, start + 2 * DAY)
-    assert not logins.by_token(api.snapshot, token, "", start + 2 * DAY + 1).changes
+    assert not logins.log_in_by_token(api.snapshot, token, "", start + 2 * DAY + 1).changes
     assert standing(start + 4 * DAY) == ("token", "2 days ago")
     others = credentials.new_credential(api.ids() + api.ids(), User(id="u2"), Credential.TOKEN, start + 99 * DAY)
     await api.transactions.commit(credentials.add(api.snapshot, others, start + 9 * DAY))
@@ -130,7 +130,7 @@ async def test_a_name_from_a_provider_never_leads_to_another_user(api: Api) -> N
         (0, "renamed"),
     ]:
         claims = {"sub": str(subject), "preferred_username": name, "groups": "ops"}
-        login = logins.by_provider(api.snapshot, provider, claims, api.ids() * 2, 0)
+        login = logins.log_in_by_provider(api.snapshot, provider, claims, api.ids() * 2, 0)
         await api.transactions.commit(login.changes)
         check_user_name(login.user.spec.name)
         found.append(login.user.id)
@@ -152,22 +152,22 @@ async def test_a_job_that_two_users_trust_is_neither_and_only_the_log_names_them
     before = api.snapshot
     await api.transactions.commit([Create(wider)])
     with pytest.raises(Unauthenticated, match=r"^several users trust this job's token; the leader's log names them$"):
-        logins.by_job(api.snapshot, JOB, api.ids() * 2, 0)
+        logins.log_in_job(api.snapshot, JOB, api.ids() * 2, 0)
     assert logins.why_untrusted(api.snapshot, JOB).startswith(
         "several users trust it (ann, ci); change their --job-claim"
     )
     wider.spec.disabled = True
     disabled = before.with_changes([Create(wider)])
-    assert (logins.trusting(disabled, JOB).id, logins.why_untrusted(disabled, JOB)) == (ANN.id, "")
+    assert (logins.user_for_job(disabled, JOB).id, logins.why_untrusted(disabled, JOB)) == (ANN.id, "")
 
 
 async def test_a_job_needs_every_claim_and_its_token_is_remembered_beyond_its_session(api: Api) -> None:
     for wrong in ({"iss": "https://other"}, {"id": 77}, {"ref": "v1.2"}, {"protected": False}, {"exp": 1e30}):
         with pytest.raises(Unauthenticated):
-            logins.by_job(api.snapshot, JOB | wrong, api.ids() * 2, 0)
-    await api.transactions.commit(logins.by_job(api.snapshot, JOB, api.ids() * 2, 0).changes)
+            logins.log_in_job(api.snapshot, JOB | wrong, api.ids() * 2, 0)
+    await api.transactions.commit(logins.log_in_job(api.snapshot, JOB, api.ids() * 2, 0).changes)
     api.clock.advance(1)  # a user's last login stays in the store anyway
-    await api.transactions.commit(logins.by_job(api.snapshot, JOB | {"sub": "next"}, api.ids() * 2, 1).changes)
+    await api.transactions.commit(logins.log_in_job(api.snapshot, JOB | {"sub": "next"}, api.ids() * 2, 1).changes)
     await issue(api, Credential.TOKEN, DAY, now=5 * HOUR)
     with pytest.raises(Unauthenticated, match="used already"):
-        logins.by_job(api.snapshot, dict(reversed(JOB.items())), api.ids() * 2, 5 * HOUR)
+        logins.log_in_job(api.snapshot, dict(reversed(JOB.items())), api.ids() * 2, 5 * HOUR)

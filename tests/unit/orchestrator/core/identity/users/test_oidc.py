@@ -59,7 +59,7 @@ async def test_the_groups_of_another_user_are_not_taken(provider: Provider) -> N
 @pytest.mark.parametrize("url", [None, "http://login.test/token"])
 async def test_the_secret_goes_only_to_https(provider: Provider, changes: dict[str, Json], url: str | None) -> None:
     changes[SETTINGS] = {"token_endpoint": url}
-    assert await oidc.problem_of(SPEC) == "the issuer https://login.test has no token_endpoint with HTTPS"
+    assert await oidc.find_issuer_problem(SPEC) == "the issuer https://login.test has no token_endpoint with HTTPS"
     with pytest.raises(FailedPrecondition, match="has no token_endpoint with HTTPS; ask an administrator"):
         await log_in(provider)
 
@@ -83,4 +83,7 @@ async def test_an_issuer_that_is_down_is_named_with_the_reason(monkeypatch: pyte
 
     monkeypatch.setattr(http, "fetch", fetch)
     monkeypatch.setattr(oidc, "TIMEOUT", 0)
-    assert await oidc.problem_of(SPEC) == f"the issuer https://login.test cannot be reached from the leader ({reason})"
+    assert (
+        await oidc.find_issuer_problem(SPEC)
+        == f"the issuer https://login.test cannot be reached from the leader ({reason})"
+    )

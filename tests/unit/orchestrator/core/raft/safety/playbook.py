@@ -35,7 +35,7 @@ Sent = dict[str, pb.RaftMessage]  # the last message to each member
 
 def voters(names: str) -> pb.RaftConfiguration:
     """A configuration with one voter for each letter."""
-    return membership.initial(Member(name, f"{name}:1") for name in names)
+    return membership.initial_configuration(Member(name, f"{name}:1") for name in names)
 
 
 def append(term: int, *entries: Entry, after: tuple[int, int] = (1, 0), commit: int = 0) -> pb.RaftMessage:
@@ -297,8 +297,8 @@ class _Observer:
     def configuration_changed(self, configuration: pb.RaftConfiguration) -> None:
         pass
 
-    def disk_begins(self, peers: list[str], message: pb.RaftMessage) -> None:
+    def disk_sync_started(self, peers: list[str], message: pb.RaftMessage) -> None:
         pass
 
-    def disk_ended(self) -> None:
+    def disk_sync_ended(self) -> None:
         pass

@@ -16,7 +16,7 @@ def add(name: str) -> Change:
 
 
 def remove(name: str) -> Change:
-    return lambda current: membership.without(current, name, reachable=membership.voters(current))
+    return lambda current: membership.without_member(current, name, reachable=membership.voters(current))
 
 
 def is_refused(answers: list) -> bool:

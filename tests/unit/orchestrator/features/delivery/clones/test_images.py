@@ -7,8 +7,8 @@ from swarm.v1.node_pb2 import ImageInfo
 from swarm.v1.stacks_pb2 import Release, Stack, StackContents, StackSpec
 
 from orchestrator.core.store import Create, Remove, Snapshot, Store, kinds
-from orchestrator.features.delivery.clones.images import remember, removable, unpublished
-from orchestrator.features.delivery.clones.removal import absent_holders
+from orchestrator.features.delivery.clones.images import next_image_removals, record_built_images, removable_images
+from orchestrator.features.delivery.clones.removal import down_nodes_with_data
 
 OWN, OTHER = "sha256:" + "a" * 64, "sha256:" + "b" * 64
 TAG, PIN = "docker.io/library/app:pr", f"docker.io/library/app@{OWN}"
@@ -27,7 +27,7 @@ def test_a_stack_owns_only_what_it_has_built_under_its_own_tag() -> None:
     stack = Stack(spec=StackSpec(name="pr"))
     specs = [spec("app:pr", OWN), spec("pushed:pr", OTHER), spec("app:latest", OTHER)]
     for _ in range(2):
-        remember(swarm(), stack, specs, ["app:pr", "app:latest", "unused:pr"])
+        record_built_images(swarm(), stack, specs, ["app:pr", "app:latest", "unused:pr"])
     assert (stack.images, stack.image_digests) == (["app:pr"], [OWN])
 
 
@@ -45,7 +45,7 @@ def test_a_stack_owns_only_what_it_has_built_under_its_own_tag() -> None:
     ],
 )
 def test_a_node_removes_the_names_and_images_of_the_stack(id_: str, names: list[str], removed: list[str]) -> None:
-    assert list(removable(swarm(), STACK, [ImageInfo(id=id_, names=names)])) == removed
+    assert list(removable_images(swarm(), STACK, [ImageInfo(id=id_, names=names)])) == removed
 
 
 @pytest.mark.parametrize(
@@ -58,12 +58,12 @@ def test_a_node_removes_the_names_and_images_of_the_stack(id_: str, names: list[
     ],
 )
 def test_an_image_that_others_use_stays(user: object) -> None:
-    assert not list(removable(swarm(user), STACK, [ImageInfo(id=OWN, names=[TAG])]))
-    assert not unpublished(swarm(user), STACK)
+    assert not list(removable_images(swarm(user), STACK, [ImageInfo(id=OWN, names=[TAG])]))
+    assert not next_image_removals(swarm(user), STACK)
 
 
 def test_the_swarm_forgets_a_nameless_image_at_once() -> None:
-    assert unpublished(swarm(types.Image(id=OWN), types.Image(id=OTHER)), STACK) == [Remove(kinds.IMAGE, OWN)]
+    assert next_image_removals(swarm(types.Image(id=OWN), types.Image(id=OTHER)), STACK) == [Remove(kinds.IMAGE, OWN)]
 
 
 def test_the_stack_waits_for_a_node_that_went_down_while_it_existed() -> None:
@@ -71,4 +71,4 @@ def test_the_stack_waits_for_a_node_that_went_down_while_it_existed() -> None:
     nodes = (
         types.Node(id=f"n{at}", status={"state": types.NODE_STATE_DOWN, "since": timestamp(at)}) for at in (50, 150)
     )
-    assert [node.id for node in absent_holders(swarm(*nodes), stack)] == ["n150"]
+    assert [node.id for node in down_nodes_with_data(swarm(*nodes), stack)] == ["n150"]

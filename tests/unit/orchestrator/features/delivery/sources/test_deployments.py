@@ -19,10 +19,10 @@ from orchestrator.core.store.audit import AuditLog
 from orchestrator.core.store.snapshot import Stamp, apply_changes
 from orchestrator.features.delivery.releases.beginning import Submitted
 from orchestrator.features.delivery.releases.history import forget_stack, reap
-from orchestrator.features.delivery.requests.deploying import submitted
-from orchestrator.features.delivery.requests.history import described
+from orchestrator.features.delivery.requests.deploying import store_request
+from orchestrator.features.delivery.requests.history import describe_requests
 from orchestrator.features.delivery.requests.ledger import Ledger
-from orchestrator.features.delivery.requests.pushes import note_rollback
+from orchestrator.features.delivery.requests.pushes import record_rollback
 from orchestrator.features.delivery.requests.states import RULES, move
 from orchestrator.features.delivery.sources import deployments
 from orchestrator.features.delivery.sources.repository import Polled
@@ -65,7 +65,7 @@ class Followed:
         """Whether a process would start."""
         self.running = {id_ := self.ids()}
         with self.ledger() as ledger:
-            deployments.note_poll(ledger, Polled(commit, tree), id_, now)
+            deployments.record_poll(ledger, Polled(commit, tree), id_, now)
         if starts := (self.newest.id, self.newest.state) == (id_, Deployment.QUEUED):
             with self.ledger() as ledger:
                 move(ledger.push, stacks.StackRequest.CAUSE_BUILD_BEGAN)
@@ -79,13 +79,13 @@ class Followed:
         made.source, made.commit = stacks.RELEASE_SOURCE_DEPLOY, self.newest.commit
         made.request = ledger.push.number if user == "git:shop" else 0
         decided = Submitted([[Create(made)]], made)
-        (changes,) = (submitted(ledger, ledger.push, decided, self.ids) if user == "git:shop" else decided).commits
+        (changes,) = (store_request(ledger, ledger.push, decided, self.ids) if user == "git:shop" else decided).commits
         self.commit(changes)
         return copy_of(self.snapshot.releases[made.id])
 
     def exit(self, error: SwarmError | None = None, now: float = 0.0) -> None:
         with self.ledger() as ledger:
-            deployments.note_exit(ledger, error.exit_code if error else 0, str(error or ""), now)
+            deployments.record_exit(ledger, error.exit_code if error else 0, str(error or ""), now)
         self.settle()
 
     def settle(self) -> None:
@@ -136,7 +136,7 @@ def test_invalid_files_are_repeated_only_on_request(shop: Followed) -> None:
 def test_a_failed_poll_changes_only_the_error(shop: Followed) -> None:
     with shop.ledger() as ledger:
         ledger.source.status.known_hosts = "pinned"
-        deployments.note_poll(ledger, Polled(error="no answer"), "x", 0.0)
+        deployments.record_poll(ledger, Polled(error="no answer"), "x", 0.0)
     status = shop.source.status
     assert (status.head, status.known_hosts, len(status.deployments)) == ("c1", "pinned", 1)
     assert shop.findings() == ["unreachable"]
@@ -159,7 +159,7 @@ def test_a_build_that_keeps_failing_is_one_request_and_waits_for_a_sync(shop: Fo
             shop.exit(NotFound("no such image"), minute * 60)
             builds += 1
     assert builds == RULES[stacks.StackRequest.CAUSE_BUILD_FAILED].attempts
-    assert [each.detail for each in described(shop.snapshot, "shop", 0, AuditLog())] == ["no such image", ""]
+    assert [each.detail for each in describe_requests(shop.snapshot, "shop", 0, AuditLog())] == ["no such image", ""]
     shop.set_spec(generation=1)
     assert shop.poll("c2", "new") and not shop.newest.retries
 
@@ -181,7 +181,7 @@ def test_a_rollback_pauses_and_bans_only_what_it_undoes(shop: Followed) -> None:
     assert shop.poll("c3", "third")
     shop.release(stacks.RELEASE_STATE_UPDATING, user="ann", restores=1)
     with shop.ledger() as ledger:
-        note_rollback(ledger.source, 1)
+        record_rollback(ledger.source, 1)
     assert shop.findings() == ["paused"]
     assert (shop.poll("c2", "second"), shop.poll("c3", "third"), shop.poll("c4", "good")) == (False, True, True)
 

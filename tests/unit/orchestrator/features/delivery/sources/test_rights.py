@@ -18,7 +18,7 @@ from swarm.v1.teams_pb2 import Team, TeamLimits, TeamSpec
 from orchestrator.core.identity.users.rights import with_rights
 from orchestrator.core.objects.sources import check_update
 from orchestrator.core.store import Create, Snapshot, Store
-from orchestrator.core.teams.sources import admit_release, limited_build
+from orchestrator.core.teams.sources import admit_release, limit_build_request
 from orchestrator.features.delivery.sources import repository
 from orchestrator.features.delivery.sources.repository import lfs_addresses, may_connect
 from orchestrator.validation.sources import check_source_spec, server_of
@@ -95,7 +95,7 @@ def test_a_source_does_not_pass_to_another_owner(snapshot: Snapshot) -> None:
 def test_each_build_has_a_memory_limit_unless_an_administrator_removed_it() -> None:
     def limit(snapshot: Snapshot) -> int:
         asked = BuildInput(options=BuildOptions(memory_bytes=1 << 40)).SerializeToString()
-        return BuildInput.FromString(limited_build(snapshot, CERTIFIED, asked)).options.memory_bytes >> 30
+        return BuildInput.FromString(limit_build_request(snapshot, CERTIFIED, asked)).options.memory_bytes >> 30
 
     assert limit(state(building())) == limit(state(building("t"), team())) == 4
     assert limit(state(building("t"), team(memory=8 << 30))) == 8
@@ -104,7 +104,7 @@ def test_each_build_has_a_memory_limit_unless_an_administrator_removed_it() -> N
 
 def test_the_builder_learns_whether_somebody_chose_the_memory_limit() -> None:
     def is_default(*objects: object) -> bool:
-        return BuildInput.FromString(limited_build(state(*objects), CERTIFIED, b"")).options.memory_by_default
+        return BuildInput.FromString(limit_build_request(state(*objects), CERTIFIED, b"")).options.memory_by_default
 
     chosen = building()
     chosen.spec.build_memory_bytes = 4 << 30
@@ -118,7 +118,9 @@ def test_a_stack_of_no_team_needs_an_allowance_to_reach_the_hosts() -> None:
     with pytest.raises(PermissionDenied, match="--allow privileged"):
         admit_release(state(source), CERTIFIED, request)
     with pytest.raises(PermissionDenied, match="--allow host-network"):
-        limited_build(state(source), CERTIFIED, BuildInput(options=BuildOptions(network="host")).SerializeToString())
+        limit_build_request(
+            state(source), CERTIFIED, BuildInput(options=BuildOptions(network="host")).SerializeToString()
+        )
     source.spec.allowed.append("privileged")
     admit_release(state(source), CERTIFIED, request)
 
@@ -198,7 +200,7 @@ async def test_a_public_address_of_an_lfs_host_opens_none_of_its_others(monkeypa
 
 async def test_the_rules_of_a_team_decide_about_private_lfs_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
     resolving_to(monkeypatch, "10.0.0.7")
-    monkeypatch.setattr(repository, "_is_own", lambda _: False)
+    monkeypatch.setattr(repository, "_is_local_address", lambda _: False)
     allowed = TeamSpec(allowed=["egress=10.0.0.7"])
     assert await lfs_addresses(state(), allowed, ["192.0.2.1"], "files.test", 443) == ["10.0.0.7"]
 

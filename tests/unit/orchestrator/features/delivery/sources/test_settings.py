@@ -8,8 +8,8 @@ from swarm.v1.sources_pb2 import Source, SourceSpec
 
 from orchestrator.cli.commands.source.settings import of_url
 from orchestrator.core.store import Update, copy_of, kinds
-from orchestrator.features.delivery.sources.confined.programs import explained
-from orchestrator.features.delivery.sources.confined.remotes import parsed
+from orchestrator.features.delivery.sources.confined.programs import explain_git_error
+from orchestrator.features.delivery.sources.confined.remotes import parse_remote
 from tests.unit.orchestrator.cli.commands.stack import test_releases
 from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm
 
@@ -83,7 +83,7 @@ def test_spellings_of_urls(text: str, expected: SourceSpec) -> None:
     ],
 )
 def test_submodules_come_only_from_the_followed_server(followed: str, written: str, fetched: str | None) -> None:
-    remote = parsed(followed)
+    remote = parse_remote(followed)
     assert remote
     sibling = remote.sibling(written)
     assert (sibling.url if sibling else None) == fetched
@@ -91,5 +91,5 @@ def test_submodules_come_only_from_the_followed_server(followed: str, written: s
 
 def test_the_words_of_the_server_are_passed_on() -> None:
     printed = "remote: Sign on first,\nremote: at /sso\nfatal: error 403\n"
-    assert explained(printed) == "error 403; the server says: Sign on first, at /sso"
-    assert explained("ERROR: No keys.\nfatal: Could not read from remote repository.\n") == "ERROR: No keys."
+    assert explain_git_error(printed) == "error 403; the server says: Sign on first, at /sso"
+    assert explain_git_error("ERROR: No keys.\nfatal: Could not read from remote repository.\n") == "ERROR: No keys."

@@ -36,8 +36,8 @@ def status(faults: Faults, caller: Any = LOCAL_PEER) -> set[str]:
     ("owner", "function", "name"),
     [
         (TaskCounts, "of", "bad"),
-        (nodes, "node_state", "bad"),
-        (volumes, "_without_contents", "bad"),
+        (nodes, "node_state_finding", "bad"),
+        (volumes, "_unusable_volume_finding", "bad"),
         (findings, "fitness_findings", ""),
         (findings, "without_alerts_of_clones", ""),
         (overview, "backup_ages", ""),

@@ -14,7 +14,7 @@ from orchestrator.cli.commands.swarm import upgrade
 from orchestrator.core.store import Create
 from orchestrator.features.findings.finding import Reading, finding
 from orchestrator.features.findings.workloads.alerts import alert_findings
-from orchestrator.features.notifications.settling import notable
+from orchestrator.features.notifications.settling import problems_to_report
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.expression_watch import ExpressionWatch
 from orchestrator.prometheus.metrics import manager_page
@@ -50,7 +50,7 @@ async def test_alerts_reach_the_webhook_but_neither_prometheus_nor_an_upgrade(mo
     world = await world_of(web := alerting("shop"), service(PROMETHEUS_SERVICE))
     snapshot = world.store.snapshot()
     found = list(alert_findings(snapshot, {(web.id, f"alert-{name}"): Reading(firing_since=1) for name in "AB"}))
-    assert len(notable(found)) == 2
+    assert len(problems_to_report(found)) == 2
     found.append(finding("service", "db", "crashing", "crashes", "wait"))
     page = manager_page(snapshot, world.log, 0, TaskCounters(), found, with_reasons=True)
     assert b"crashing" in page and b"alert-" not in page

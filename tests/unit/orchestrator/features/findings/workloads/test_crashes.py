@@ -7,7 +7,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.pace import HandoverLimiter
 from orchestrator.core.controllers.service_view import NodeCondition, Slot
-from orchestrator.core.services.crashes import crash_loop, loop_began
+from orchestrator.core.services.crashes import crash_loop, crash_loop_began_at
 from tests.unit.orchestrator.features.findings.test_findings import NOW, service, task
 
 
@@ -47,5 +47,5 @@ def test_other_slots_wait_for_a_starting_task_unless_it_is_in_a_loop(codes: tupl
 
 def test_a_loop_begins_with_its_first_crash() -> None:
     unrelated = task("t0", types.TASK_STATE_FAILED, ran=90000, ended=86400, error="yesterday")
-    assert loop_began(service(), [unrelated, *slot(47, (1, 1))], NOW) == NOW - 5 - 47
-    assert loop_began(service(), slot(600, (1, 1)), NOW) == 0
+    assert crash_loop_began_at(service(), [unrelated, *slot(47, (1, 1))], NOW) == NOW - 5 - 47
+    assert crash_loop_began_at(service(), slot(600, (1, 1)), NOW) == 0
