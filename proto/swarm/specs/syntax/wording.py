@@ -1,6 +1,6 @@
 """Formats values in the same form that flags and Compose files accept. `quantities` does the reverse. Pure."""
 
-from functools import cache, lru_cache
+from functools import cache
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -35,7 +35,6 @@ def duration(seconds: float) -> str:
 
 
 @cache
-@lru_cache(maxsize=512)
 def enum_word(descriptor: EnumDescriptor, number: int) -> str:
     """The word that flags accept: `on-failure` for RESTART_CONDITION_ON_FAILURE. Empty for the unspecified value."""
     value = descriptor.values_by_number.get(number)
