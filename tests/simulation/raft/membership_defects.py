@@ -28,7 +28,7 @@ def removed_members_are_refused() -> Iterator[None]:
         changed.lost.extend(kept)
         return changed
 
-    with mock.patch.multiple(membership, without=remove, with_learner=add):
+    with mock.patch.multiple(membership, without_member=remove, with_learner=add):
         yield
 
 
