@@ -9,10 +9,11 @@ import errno
 import socket
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from pathlib import Path
 
 from swarm.basics.names import BRIDGE_MAC_PREFIX
 
+from agent.host.kernel_files import PROC
+from agent.host.kernel_limits import sysctl_file
 from agent.network.ipv6 import addresses as ipv6
 from agent.network.kernel import iproute, rtnetlink
 from agent.network.kernel.namespaces import write_sysctl
@@ -76,7 +77,7 @@ def our_links() -> list[Link]:
 
 def filters_all_bridges() -> bool:
     """Whether the host's IPv4 firewall filters the frames of all bridges. Docker turns this on."""
-    setting = Path("/proc/sys", *BRIDGE_FILTER.split("."))
+    setting = PROC / sysctl_file(BRIDGE_FILTER)
     return setting.exists() and int(setting.read_text()) != 0
 
 

@@ -11,9 +11,9 @@ import struct
 from collections.abc import Callable, Collection, Iterable, Set
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
-from pathlib import Path
 from typing import NamedTuple
 
+from agent.host.kernel_limits import tracked_connections
 from agent.network.kernel.netlink import (
     GONE,
     NETLINK_NETFILTER,
@@ -171,7 +171,7 @@ def _remove(flows: Iterable[Flow]) -> None:
 
 def _count_flows() -> int:
     try:
-        return int(Path("/proc/sys/net/netfilter/nf_conntrack_count").read_text())
+        return tracked_connections()
     except OSError:
         return MANY_FLOWS
 

@@ -18,6 +18,8 @@ from pathlib import Path
 
 from swarm.host.linux import libc
 
+from agent.host.kernel_files import PROC
+from agent.host.kernel_limits import sysctl_file
 from agent.host.mount_calls import MNT_DETACH, MS_BIND, mount
 
 
@@ -72,7 +74,7 @@ def is_namespace(path: Path) -> bool:
 
 def write_sysctl(name: str, value: str) -> None:
     """Sets a `net.…` sysctl in the calling thread's namespace."""
-    with Path("/proc/sys", *name.split(".")).open("w") as file:
+    with (PROC / sysctl_file(name)).open("w") as file:
         file.write(value)
 
 
