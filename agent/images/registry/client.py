@@ -136,9 +136,8 @@ class Client:
         digest, size = (digest_of(blob), len(blob)) if isinstance(blob, bytes) else (blob.digest, blob.size)
         location = (await self._request(_Request("POST", "blobs/uploads/"))).get("Location")
         origin = self._url(self._link.scheme, "/")
-        if not (path := "/" + location.removeprefix(origin) if location.startswith(origin) else location).startswith(
-            "/"
-        ):
+        path = "/" + location.removeprefix(origin) if location.startswith(origin) else location
+        if not path.startswith("/"):
             raise Unsupported(f"{self._subject}: the registry takes uploads at another address")
         headers = {"Content-Type": "application/octet-stream", "Content-Length": str(size)}
         await self._request(_Request("PUT", f"{path}{'&' if '?' in path else '?'}digest={digest}", headers, blob))
