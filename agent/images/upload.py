@@ -1,4 +1,4 @@
-"""Pushes an image of which the registry has some layers already (`known_blobs`), and sends only the others.
+"""Pushes an image if the registry already has some of its layers (`known_blobs`). It sends only the other layers.
 
 buildah would send them all, because it knows only the blobs that it has transferred itself.
 """

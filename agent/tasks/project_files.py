@@ -1,7 +1,7 @@
-"""Finds data that a task writes to its root filesystem, at paths where its Compose file mounts the project directory.
+"""Finds data that a task writes to a path at which its Compose file mounts the project directory.
 
-The swarm omits these mounts. So the next task lacks that data, and `status` reports it. The search reads the overlay's
-upper directory, which has only what the task has changed.
+The swarm omits these mounts, so the data goes to the task's root filesystem. The next task lacks it, and `status` reports
+that. The search reads the overlay's upper directory, which has only what the task has changed.
 """
 
 import asyncio

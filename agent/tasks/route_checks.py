@@ -49,7 +49,7 @@ async def ask(address: str, port: int, check: types.RouteCheck, timeout: float, 
 def local_address(listeners: Sequence[types.Listener], port: int) -> str:
     """The address that reaches `port` from inside a task's network namespace.
 
-    Empty if the task listens only on loopback, where no proxy reaches it."""
+    Empty if the task listens only on loopback, because no proxy reaches it there."""
     own = [each for each in listeners if each.port == port]
     if not own or any(each.address in ANY_ADDRESS for each in own):  # a closed port may be forwarded
         return "127.0.0.1"

@@ -169,7 +169,7 @@ class Comparisons:
         self._leftovers = known
 
     def _leftovers_with_verified_copy(self) -> Iterable[tuple[About, object]]:
-        """Finds the volumes that have left old contents here, and of which this node also has a newer, verified copy.
+        """Finds the volumes for which this node has both old contents and a newer, verified copy.
 
         Returns the metadata of each, with a value that changes if the old contents must be compared again."""
         found = []
