@@ -159,7 +159,7 @@ async def _run_rsync(
             try:
                 yield RsyncProcess(reader, writer, process, errors)
             finally:
-                writer.close()
+                writer.transport.abort()  # `close` would keep the socket in the event loop while bytes are unsent
         finally:
             await kill_group(process)
             await cancel_and_wait(watching)

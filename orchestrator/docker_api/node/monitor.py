@@ -42,6 +42,7 @@ class Attachment:
             self._stall_timer.cancel()
         if self._connection.fileno() >= 0:
             self._loop.remove_reader(self._connection)
+            self._loop.remove_writer(self._connection)  # `write` may still wait for the container
             self._connection.close()
         self._over = True
         self._arrived.set()
