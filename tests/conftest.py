@@ -2,6 +2,7 @@
 
 import gc
 import os
+import pkgutil
 import resource
 import signal
 from collections import Counter
@@ -13,7 +14,13 @@ from _pytest.terminal import TerminalReporter
 from swarm.host.cgroups import delegate_controllers
 
 from orchestrator.client import sudo
+from tests import support
 from tests.support import rights, syncs
+
+# A failed assertion in a shared world shows its values, as one in a test does.
+pytest.register_assert_rewrite(
+    *(each.name for each in pkgutil.iter_modules(support.__path__, "tests.support.") if each.ispkg)
+)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -18,7 +18,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.store import Create, SetTaskStatus
 from tests.support.chromium import CHROMIUM
 from tests.support.lab import SWARMCTL
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.support.managers.api import ServedApi, web
 
 NODES = 100
 REPLICAS = 5

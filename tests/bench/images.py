@@ -14,8 +14,8 @@ from pathlib import Path
 
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.bench.ours import usable
-from tests.simulation.images.swarm import Swarm
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.simulations.image_distribution import Swarm
 from tests.support.waiting import eventually
 
 RECEIVERS = 5

@@ -12,7 +12,7 @@ from swarm.identity.peers import TlsFiles
 from tests.bench.subject import Missed
 from tests.support.json_lines import LineProcess, ProcessEnded
 from tests.support.ports import free_port
-from tests.unit.orchestrator.core.raft.conftest import Lab
+from tests.support.raft.members import Lab
 
 
 class Remote(LineProcess):

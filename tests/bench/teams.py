@@ -16,8 +16,8 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.core.store import Create
+from tests.support.managers.api import ServedApi, web
 from tests.support.members import served_to_members
-from tests.unit.orchestrator.api.support import ServedApi, web
 
 SERVICES = 500
 LISTS = 10  # of each user in one run

@@ -6,7 +6,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.integration.agent.proxy.support import running_application, running_node, service, snapshot, task
+from tests.support.https.proxy_node import running_application, running_node, service, snapshot, task
 from tests.support.https.site import Site
 from tests.support.slow_link import ROUND_TRIP, slow_link
 

@@ -29,7 +29,7 @@ from agent.volumes.replication.capture import LIMITS
 from agent.volumes.replication.rounds import copy_round
 from agent.volumes.replication.service import NodeCopiesService
 from tests.integration.agent.volumes.replication.test_copies import AUTHORITY, Copying
-from tests.unit.orchestrator.core.identity.certificates import WORKER
+from tests.support.managers.certificates import WORKER
 
 MB, PAGE = 10**6, 8192
 RNG = random.Random(0)

@@ -33,8 +33,8 @@ from swarm.v1.node_pb2_grpc import NodeAgentStub
 
 from orchestrator.lab import hosts
 from orchestrator.lab.quickstart import BUSYBOX
-from tests.cluster.network_lab import BACKEND, laboratory
 from tests.support.lab import SWARMCTL, TestLab
+from tests.support.labs.network_lab import BACKEND, laboratory
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.cluster

@@ -9,7 +9,7 @@ from dnslib import DNSRecord
 from swarm.v1 import containers_pb2 as containers
 
 from agent.network.bridge.networks import StandaloneAttachment
-from tests.cluster.network_lab import BACKEND, INGRESS, Host, Lab, laboratory, port, refused, run, running_resolver
+from tests.support.labs.network_lab import BACKEND, INGRESS, Host, Lab, laboratory, port, refused, run, running_resolver
 from tests.support.releases import RELEASES, Program
 
 pytestmark = pytest.mark.cluster

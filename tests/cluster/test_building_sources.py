@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.test_building import Node, node  # noqa: F401 – a fixture
-from tests.integration.agent.images.build.files.servers import serving
 from tests.integration.agent.images.build.files.test_git import commit
 from tests.support.hostile_archives import tar
+from tests.support.images.build_sources import serving
 
 pytestmark = [
     pytest.mark.cluster,

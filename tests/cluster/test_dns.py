@@ -9,7 +9,7 @@ import pytest
 from dnslib import QTYPE, RCODE, RR, A, DNSRecord
 from swarm.v1 import types_pb2 as types
 
-from tests.cluster.network_lab import (
+from tests.support.labs.network_lab import (
     BACKEND,
     CLOSED,
     INGRESS,

@@ -7,8 +7,8 @@ import pytest
 from swarm.basics.errors import DeadlineExceeded
 
 from agent.runtime import cgroups
-from tests.cluster.runtime_bench import Bench
 from tests.cluster.test_runtime import bench, pytestmark
+from tests.support.labs.runtime_bench import Bench
 
 __all__ = ["bench", "pytestmark"]
 

@@ -13,10 +13,10 @@ from swarm.images.documents import digest_of
 
 from agent.images.storage.importing import ImageParts, add_image
 from agent.images.store import BuildahImages
-from tests.cluster.registry import Authority, Registry
 from tests.cluster.test_images import authority, lines, pytestmark, registry, store
 from tests.support import docker26
 from tests.support.image_archives import save
+from tests.support.images.registry import Authority, Registry
 
 __all__ = ["authority", "pytestmark", "registry"]
 

@@ -42,10 +42,10 @@ from agent.services.image_peers import MAX_UPLOADS_TO_ONE, ImagePeersService
 from orchestrator.api.forwarding.channels import PeerChannels, agent_address
 from orchestrator.api.images.tracker import TrackerService, agent_has_image, permitted
 from orchestrator.core.store import Remove, kinds
-from tests.cluster import registry as registries
 from tests.support.image_world import World
+from tests.support.images import registry as registries
+from tests.support.managers.certificates import TestAuthority
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0 or shutil.which("buildah") is None, reason="needs root and buildah")
 

@@ -36,10 +36,10 @@ from agent.host import disk, mounting
 from agent.images import confined
 from agent.images.interface import Image, ImageConfig, ImageStore, Removed
 from agent.images.store import BuildahImages
-from tests.cluster import registry as registries
-from tests.cluster.registry import Authority, Registry
 from tests.support.building import LocalClient, build_with
 from tests.support.image_archives import save
+from tests.support.images import registry as registries
+from tests.support.images.registry import Authority, Registry
 from tests.support.ports import free_port
 from tests.support.waiting import idle
 

@@ -12,8 +12,8 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.network.dns.protocol import RESOLVER_ADDRESS
 from orchestrator.core.dispatcher.assignments.large_services import VARIABLE
-from tests.cluster.network_lab import BACKEND, INGRESS, Host, Lab, laboratory, port, run
 from tests.support.lab import MONITOR, TestLab, temporary_lab
+from tests.support.labs.network_lab import BACKEND, INGRESS, Host, Lab, laboratory, port, run
 from tests.support.waiting import eventually, until
 
 VIP = "10.0.16.2"

@@ -14,9 +14,9 @@ from swarm.images.documents import digest_of
 
 from agent.images.storage import layer_archives
 from agent.images.store import BuildahImages
-from tests.cluster import registry as registries
 from tests.cluster import test_image_peers as peers
 from tests.cluster.test_image_peers import NATIVE, OTHER, Swarm, layer, lines
+from tests.support.images import registry as registries
 
 pytestmark, swarm, sending = peers.pytestmark, peers.swarm, peers.sending
 

@@ -14,8 +14,8 @@ from swarm.v1 import control_pb2 as control
 from orchestrator.console import site
 from orchestrator.console.contents import page_at
 from tests.support.chromium import CHROMIUM
+from tests.support.managers.api import web
 from tests.support.small_console import SmallConsole, small_console
-from tests.unit.orchestrator.api.support import web
 
 pytestmark = pytest.mark.slow
 ZONE = "Asia/Tokyo"

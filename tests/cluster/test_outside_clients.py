@@ -9,8 +9,8 @@ from ipaddress import IPv4Network
 import pytest
 
 from orchestrator.lab import wiring
-from tests.cluster.network_lab import run
 from tests.support.lab import TestLab, isolate, temporary_lab
+from tests.support.labs.network_lab import run
 from tests.support.waiting import eventually
 
 SSH, PUBLISHED = 2222, 8080

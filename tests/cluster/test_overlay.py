@@ -9,7 +9,7 @@ from collections.abc import Coroutine
 import pytest
 
 from agent.network.kernel import namespaces
-from tests.cluster.network_lab import (
+from tests.support.labs.network_lab import (
     BACKEND,
     CLOSED,
     INGRESS,

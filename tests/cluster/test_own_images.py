@@ -16,9 +16,9 @@ from agent.images.reference import parse
 from agent.images.storage.importing import ImageParts, add_image
 from agent.images.store import BuildahImages
 from orchestrator.lab.quickstart import BUSYBOX
-from tests.cluster.registry import Authority
 from tests.cluster.test_images import authority, store
 from tests.support import docker26
+from tests.support.images.registry import Authority
 from tests.support.lab import TestLab, isolate, temporary_lab
 from tests.support.waiting import eventually
 

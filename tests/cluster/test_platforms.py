@@ -4,7 +4,7 @@ import json
 
 from swarm.identity.peers import TlsFiles
 
-from tests.cluster.registry import put_index
+from tests.support.images.registry import put_index
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
 

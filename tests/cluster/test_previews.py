@@ -16,9 +16,9 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.test_own_images import project
-from tests.integration.orchestrator.features.https.support import TOKEN, Handler, Stub
 from tests.support.https.pebble import Pebble, running_pebble
 from tests.support.https.site import Site
+from tests.support.https.stub_server import TOKEN, Handler, Stub
 from tests.support.https.visitor import Visitor, enable_console, invitation_link
 from tests.support.lab import TestLab, isolate, temporary_lab
 from tests.support.laptop import Laptop

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from agent.network.view import HostPort
-from tests.cluster.network_lab import BACKEND, CLOSED, INGRESS, Lab, laboratory, port, refused, run
+from tests.support.labs.network_lab import BACKEND, CLOSED, INGRESS, Lab, laboratory, port, refused, run
 
 pytestmark = pytest.mark.cluster
 

@@ -42,8 +42,8 @@ from agent.runtime.interface import (
 )
 from agent.runtime.observation import MONITOR_LOST
 from agent.runtime.oci import OciRuntime
-from tests.cluster.runtime_bench import Bench, opened, printed
 from tests.support.cdi import write_gpus
+from tests.support.labs.runtime_bench import Bench, opened, printed
 from tests.support.waiting import idle
 from tests.unit.agent.exec.test_sessions import ID, Client
 

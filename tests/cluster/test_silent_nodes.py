@@ -1,4 +1,7 @@
-"""Hosts with a wrong clock, and a network that drops large packets. `tests/simulation/swarm/clocks.py` has the schedules."""
+"""Hosts with a wrong clock, and a network that drops large packets.
+
+`tests/support/simulations/swarm/clocks.py` has the schedules.
+"""
 
 import re
 import subprocess

@@ -20,7 +20,7 @@ from agent.runtime import cgroups
 from agent.runtime.interface import BindMount, ContainerPhase
 from agent.runtime.oci import OciRuntime
 from orchestrator.docker_api.node import monitor
-from tests.cluster.runtime_bench import Bench, call, opened, printed
+from tests.support.labs.runtime_bench import Bench, call, opened, printed
 from tests.support.waiting import eventually
 
 pytestmark = [

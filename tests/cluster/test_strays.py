@@ -9,11 +9,11 @@ import pytest
 
 from agent.network.layout import bridge_name, port_name
 from orchestrator.lab import wiring
-from tests.cluster.encryption.wire import repeating
-from tests.cluster.network_lab import BACKEND, CLOSED, INGRESS, OTHER, Lab, laboratory, port, run
 from tests.support import daemon_logs
 from tests.support.https.site import Site
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.network_lab import BACKEND, CLOSED, INGRESS, OTHER, Lab, laboratory, port, run
+from tests.support.labs.wire import repeating
 from tests.support.waiting import eventually
 
 

@@ -22,8 +22,8 @@ from swarm.version import VERSION
 
 from orchestrator.core.images.garbage import KEPT_EXPENDABLE
 from orchestrator.lab.quickstart import BUSYBOX
-from tests.cluster.encryption.wire import capture
 from tests.support.lab import HEARTBEAT, TestLab, isolate
+from tests.support.labs.wire import capture
 from tests.support.older_labs import lab_of, restart
 from tests.support.releases import KNOWN_ERRORS, Program
 from tests.support.waiting import eventually

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from tests.cluster.network_lab import BACKEND, OTHER, Lab, laboratory, refused, run
+from tests.support.labs.network_lab import BACKEND, OTHER, Lab, laboratory, refused, run
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster

@@ -13,8 +13,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 
 from agent.volumes.blocks.files import opened, path_of
-from tests.integration.agent.volumes.replication.comparison.pair import rot
 from tests.support.lab import TestLab
+from tests.support.volumes.compared_pair import rot
 from tests.support.waiting import eventually
 
 COUNT = "i=$(wc -l < /data/log 2>/dev/null || echo 0); while :; do i=$((i+1)); echo $i >> /data/log; sleep 0.05; done"

@@ -19,10 +19,10 @@ from orchestrator.lab.quickstart import BUSYBOX
 from tests.frozen.data import BACKUP_SECRET, ROWS, SECRET
 from tests.frozen.registry import DOCKER, OCI, Repository
 from tests.support import gitea
+from tests.support.images.signing import Key
 from tests.support.lab import TestLab
 from tests.support.releases import Program
 from tests.support.waiting import eventually
-from tests.unit.agent.images.signatures.signing import Key
 
 QUICK = "--quiet --update-monitor 0s --stop-signal KILL"
 CRASH = "/bin/sh -c 'exit 3'"

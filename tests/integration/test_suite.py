@@ -117,8 +117,8 @@ def test_a_change_of_the_product_touches_the_shards_of_its_directory_and_its_sub
 @pytest.mark.slow
 def test_a_helper_or_a_page_touches_the_shards_whose_tests_use_it():
     assert touched("tests/cluster/test_new.py") == {"services"}
-    assert touched("tests/cluster/like_docker/scene.py") == {"like-docker"}
-    assert touched("tests/simulation/raft/world.py") == {"raft"}
+    assert touched("tests/support/like_docker/scene.py") == {"like-docker"}
+    assert touched("tests/support/simulations/raft/world.py") == {"raft"}
     assert touched("tests/support/lab.py") >= touched("tests/cluster/conftest.py") >= {"services", "servers", "https"}
     assert touched("docs/internals/decisions.md") == set()
     assert touched("docs/reference/docker.md") >= {"like-docker", "containers"}

@@ -4,7 +4,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.machines import disks, machine
+from tests.support.machines import disks, machine
 
 with tempfile.TemporaryDirectory() as directory, machine.running([disks.for_labs()], Path(directory)) as [booted]:
     print(booted.run_module(sys.argv[1]))

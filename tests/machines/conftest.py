@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.machines import disks, machine
-from tests.machines.machine import Machine
+from tests.support.machines import disks, machine
+from tests.support.machines.machine import Machine
 from tests.support.servers.host import execute
 
 

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.machines import disks, machine
-from tests.machines.machine import Machine
+from tests.support.machines import disks, machine
+from tests.support.machines.machine import Machine
 
 # /usr and the clone are mounts, because an emulated Docker would need many minutes to import them.
 START = """

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.machines import disks, machine
-from tests.machines.machine import Machine
+from tests.support.machines import disks, machine
+from tests.support.machines.machine import Machine
 
 MIB = 1 << 20
 # The database is the largest process at any time, so without an order the kernel would choose it.

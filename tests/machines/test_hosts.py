@@ -1,6 +1,6 @@
 """What needs a kernel of its own: cgroup limits, memory pressure, AppArmor, crun on Debian 12, and a real reboot."""
 
-from tests.machines.machine import Machine
+from tests.support.machines.machine import Machine
 from tests.support.waiting import eventually
 
 REHEARSED = b"""

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.machines import disks, machine
+from tests.support.machines import disks, machine
 
 
 def test_the_quickstart_succeeds_on_a_fresh_machine(tmp_path: Path) -> None:

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.machines import disks, machine
-from tests.machines.machine import Machine
+from tests.support.machines import disks, machine
+from tests.support.machines.machine import Machine
 from tests.support.servers import images
 
 
@@ -16,8 +16,8 @@ def host(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 
 
 def test_the_kernel_has_the_peers_that_we_set_and_read(host: Machine) -> None:
-    assert "remove them" in host.run_module("tests.machines.inside.wireguard_devices")
+    assert "remove them" in host.run_module("tests.support.machines.inside.wireguard_devices")
 
 
 def test_traffic_stays_encrypted_and_complete_through_a_rotation_and_restarts(host: Machine) -> None:
-    assert "Restarts of swarmd lost nothing" in host.run_module("tests.machines.inside.wireguard_lab")
+    assert "Restarts of swarmd lost nothing" in host.run_module("tests.support.machines.inside.wireguard_lab")

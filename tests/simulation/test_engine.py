@@ -20,8 +20,8 @@ from agent.containers.events import RESTARTING
 from agent.host.layout import ContainerOwner
 from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
+from tests.support.agents.standalone import Host, records, request
 from tests.support.waiting import idle
-from tests.unit.agent.standalone.support import Host, records, request
 
 SEEDS = range(100)
 ACTIONS = ("create", "start", "start", "stop", "exit", "exit", "remove", "remove", "kill -9")

@@ -8,7 +8,7 @@ from orchestrator.core.images import catalog
 from orchestrator.core.images.holders import FETCH_TIMEOUT, MAX_HOLDERS, ImageHolders
 from orchestrator.core.store import Remove, kinds
 from orchestrator.features.findings.workloads.images import image_findings
-from tests.unit.orchestrator.core.images.swarm import Swarm
+from tests.support.images.holders import Swarm
 
 STEPS = 300
 

@@ -86,7 +86,7 @@ AREAS = {
     "compose-examples/guestbook/*": "https",
     "compose-examples/production/*": "soak servers-live guides guides-data",
     "tests/support/servers/*": _SERVERS,
-    "{docs/*,*.md,LICENSE,.ci/*,.git*,tests/bench/*,tests/compat/*,tests/machines/*}": ALWAYS,
+    "{docs/*,*.md,LICENSE,.ci/*,.git*,tests/bench/*,tests/compat/*,tests/machines/*,tests/support/machines/*}": ALWAYS,
 }
 
 # The shards for a file of the product whose path has one of these words, in the singular or the plural.

@@ -13,8 +13,8 @@ from swarm.rpc.servers import RpcServer
 from orchestrator.api.users.sessions import UsersService
 from orchestrator.core.identity.authority import Subject
 from orchestrator.core.teams.sight import is_hidden_from
-from tests.unit.orchestrator.api.support import ServedApi
-from tests.unit.orchestrator.core.identity.certificates import TestAuthority
+from tests.support.managers.api import ServedApi
+from tests.support.managers.certificates import TestAuthority
 
 _MEMBERS = {"ann": ("shop", True), "bob": ("blog", True), "eve": ("shop", False)}
 

@@ -28,7 +28,7 @@ from orchestrator.client.target import Target
 from orchestrator.console.layout import finished
 from orchestrator.console.site import UserSite
 from orchestrator.core.store import Create
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.support.managers.api import ServedApi, web
 
 RECORD = 8192  # bytes; conmon splits longer lines
 

@@ -3,7 +3,7 @@
 import re
 
 from tests import ROOT
-from tests.cluster.compatibility.exceptions import EXCEPTIONS, is_intended
+from tests.support.compatibility.exceptions import EXCEPTIONS, is_intended
 
 
 def test_each_exception_quotes_one_line_of_the_top_section() -> None:

@@ -35,9 +35,9 @@ from orchestrator.core.store import Create, Remove, Store, Transactions, Update,
 from tests.support import widget
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
+from tests.support.managers.api import ServedApi, web
 from tests.support.waiting import idle
 from tests.support.widget import WIDGET, Widget, WidgetSpec
-from tests.unit.orchestrator.api.support import ServedApi, web
 
 
 @pytest.fixture(autouse=True)

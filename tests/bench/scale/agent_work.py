@@ -24,10 +24,11 @@ from agent.network.firewall import keeper
 from agent.network.plane import LinuxDataPlane
 from agent.node.membership import Membership
 from agent.node.record import NodeRecord
-from tests.cluster.network_lab import INGRESS, REPOSITORY, run
+from tests import ROOT
+from tests.support.agents.nodes import Node
+from tests.support.labs.network_lab import INGRESS, run
+from tests.support.managers.certificates import WORKER
 from tests.support.waiting import until
-from tests.unit.agent.nodes import Node
-from tests.unit.orchestrator.core.identity.certificates import WORKER
 
 ADDRESS = "198.18.0.1"
 JOINS = 15
@@ -38,7 +39,7 @@ def measure(nodes, *, encrypted, unit):
     """The median for one join into a swarm of this size. `unit`: "ms" of the agent's CPU, or "lines" of Python that it runs."""
     isolated = "unshare", "--net", "--pid", "--mount-proc", "--fork", "--kill-child"
     words = *isolated, sys.executable, "-m", __name__, json.dumps([nodes, encrypted, unit])
-    done = subprocess.run(words, capture_output=True, text=True, timeout=LIMIT, cwd=REPOSITORY, check=False)
+    done = subprocess.run(words, capture_output=True, text=True, timeout=LIMIT, cwd=ROOT, check=False)
     assert done.returncode == 0, done.stderr
     return float(done.stdout)
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cluster.compatibility.swarms import Pair, pair_of
+from tests.support.compatibility.swarms import Pair, pair_of
 from tests.support.releases import RELEASES, Program
 
 

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.compatibility import manual
-from tests.cluster.compatibility.checks import compare_scripts
-from tests.cluster.compatibility.swarms import Pair
+from tests.support.compatibility import manual
+from tests.support.compatibility.checks import compare_scripts
+from tests.support.compatibility.swarms import Pair
 from tests.support.releases import KNOWN_ERRORS, Program
 
 pytestmark = pytest.mark.logs_error(*KNOWN_ERRORS)

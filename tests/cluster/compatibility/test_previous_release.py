@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.compatibility import manual
-from tests.cluster.compatibility.checks import check, compare_scripts, fail_unless_intended
-from tests.cluster.compatibility.compose_files import Project, distinct, projects_of
-from tests.cluster.compatibility.outcomes import Outcome, breaks
-from tests.cluster.compatibility.swarms import SCRIPTS, Pair, Swarm
+from tests.support.compatibility import manual
+from tests.support.compatibility.checks import check, compare_scripts, fail_unless_intended
+from tests.support.compatibility.compose_files import Project, distinct, projects_of
+from tests.support.compatibility.outcomes import Outcome, breaks
+from tests.support.compatibility.swarms import SCRIPTS, Pair, Swarm
 from tests.support.manual import command_at
 from tests.support.releases import KNOWN_ERRORS, Program
 

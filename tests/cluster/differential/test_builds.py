@@ -23,13 +23,13 @@ from agent.host import mounting
 from agent.images.store import BuildahImages
 from agent.services.images import ImagesService
 from orchestrator.client.labs import NODE_SOCKET
-from tests.cluster.differential.cases import CASES, Case
-from tests.cluster.differential.inputs import write_context, write_images
-from tests.cluster.differential.saved import Image, read_images
-from tests.cluster.registry import Authority
 from tests.support import docker26
 from tests.support.image_archives import save
+from tests.support.images.registry import Authority
 from tests.support.lab import SWARMCTL
+from tests.support.like_docker.builds.cases import CASES, Case
+from tests.support.like_docker.builds.inputs import write_context, write_images
+from tests.support.like_docker.builds.saved import Image, read_images
 
 # Our history is that of later versions, which changed these parts.
 _CHANGED_SINCE = re.compile(

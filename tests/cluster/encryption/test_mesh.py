@@ -17,7 +17,8 @@ from swarm.network.mesh import HOSTS, MeshPhase, address_in, held_generations, p
 
 from agent.network.layout import bridge_name
 from orchestrator.lab import hosts, wiring
-from tests.cluster.encryption.wire import (
+from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.wire import (
     SECRET,
     Pair,
     capture,
@@ -27,7 +28,6 @@ from tests.cluster.encryption.wire import (
     socket_in,
     unread,
 )
-from tests.support.lab import TestLab, temporary_lab
 from tests.support.waiting import eventually
 
 PORT = 8080

@@ -11,9 +11,9 @@ from swarm.network.mesh import port_of
 
 from orchestrator.lab.layout import HOME, HOME_ROUTER
 from orchestrator.lab.quickstart import BUSYBOX
-from tests.cluster.encryption.wire import SECRET, Pair, capture, socket_in
 from tests.support.https.site import Site
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.wire import SECRET, Pair, capture, socket_in
 from tests.support.waiting import eventually
 
 DOCKERFILE = """FROM scratch

@@ -11,9 +11,9 @@ from swarm.basics.names import VXLAN_PORT, WIREGUARD_PORTS
 
 from tests.cluster.encryption.test_mesh import drop_incoming
 from tests.cluster.encryption.test_nat import isolate, join, run_everywhere
-from tests.cluster.encryption.wire import Pair, capture
-from tests.cluster.ipv6.support import UDP, socket_on
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.echo_calls import UDP, socket_on
+from tests.support.labs.wire import Pair, capture
 
 
 @pytest.fixture(scope="module")

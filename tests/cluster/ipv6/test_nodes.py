@@ -3,10 +3,10 @@
 import shlex
 from pathlib import Path
 
-from tests.cluster.ipv6.support import ECHO, UDP, answers, on
 from tests.support import commands
 from tests.support.https.lab import HttpsLab
 from tests.support.lab import temporary_lab
+from tests.support.labs.echo_calls import ECHO, UDP, answers, on
 from tests.support.metrics import scrape
 from tests.support.waiting import eventually
 

@@ -5,8 +5,8 @@ import signal
 import socket
 from ipaddress import ip_address
 
-from tests.cluster.ipv6.support import ECHO, TCP, UDP, answers, connect, echoed, on, relays, seen_as, socket_on
 from tests.support.lab import temporary_lab
+from tests.support.labs.echo_calls import ECHO, TCP, UDP, answers, connect, echoed, on, relays, seen_as, socket_on
 from tests.support.waiting import eventually
 
 FIRST, SECOND, CLIENT = "fd00:6::1", "fd00:6::11", "fd00:6::2"

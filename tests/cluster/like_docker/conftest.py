@@ -4,9 +4,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cluster.like_docker.scene import Scene, play
 from tests.support.docker26 import Client
 from tests.support.lab import TestLab, isolate, temporary_lab
+from tests.support.like_docker.scene import Scene, play
 
 
 @pytest.fixture(scope="package")

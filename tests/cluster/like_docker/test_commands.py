@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.like_docker.scene import CONTAINERS, IMAGE, TASKS, Scene, node_id
-from tests.cluster.like_docker.two_clients import Clients, Difference
 from tests.support.docker26 import Client
 from tests.support.lab import TestLab
+from tests.support.like_docker.scene import CONTAINERS, IMAGE, TASKS, Scene, node_id
+from tests.support.like_docker.two_clients import Clients, Difference
 
 MANUAL = Path(__file__).parents[3] / "docs/reference/docker.md"
 ID, NAME = "{{.ID}}", "{{.Name}}"

@@ -8,11 +8,11 @@ import pytest
 
 from tests import ROOT
 from tests.bench.docker_swarm import IMAGE, DockerSwarm
-from tests.cluster.like_docker.answers import answers
-from tests.cluster.like_docker.known import KNOWN, PATTERNS, is_known
-from tests.cluster.like_docker.scene import Scene, play
-from tests.cluster.like_docker.shapes import differences
 from tests.support.docker26 import Client, search_path
+from tests.support.like_docker.answers import answers
+from tests.support.like_docker.known import KNOWN, PATTERNS, is_known
+from tests.support.like_docker.scene import Scene, play
+from tests.support.like_docker.shapes import differences
 
 HEADING = "### Differences from Docker Swarm's responses"
 

@@ -24,12 +24,12 @@ from orchestrator.console.access.gate import Gate
 from orchestrator.console.access.managers import ManagerEndpoints
 from orchestrator.console.guard import Guard
 from orchestrator.console.site import UserSite
-from tests.integration.orchestrator.users.conftest import Swarm as RealSwarm
-from tests.integration.orchestrator.users.conftest import two_managers
 from tests.support.chromium import CHROMIUM
+from tests.support.managers.certificates import TestAuthority
+from tests.support.managers.two_managers import Swarm as RealSwarm
+from tests.support.managers.two_managers import two_managers
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm, swarm
 from tests.unit.orchestrator.console.test_confirmations import STALE, content_of_key, image, prepare, sites
-from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
 __all__ = ["sites", "swarm"]
 pytestmark = pytest.mark.slow

@@ -14,8 +14,8 @@ from swarm.http.server import HttpServer
 from orchestrator.core.store import kinds
 from orchestrator.docker_api.apis import LIMITS
 from tests.support.chromium import CHROMIUM
-from tests.unit.orchestrator.api.support import ServedApi
-from tests.unit.orchestrator.docker_api.support import SwarmClient
+from tests.support.docker_api.calls import SwarmClient
+from tests.support.managers.api import ServedApi
 
 pytestmark = pytest.mark.slow
 BODY = '{"Name": "planted", "Data": "eA=="}'

@@ -3,10 +3,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.control_plane.conftest import _leaders  # noqa: F401
-from tests.unit.orchestrator.cli.conftest import _no_surroundings  # noqa: F401
+from tests.support.cli.scripted import no_surroundings
+from tests.support.simulations.control_plane.fixtures import leaders_stopped
 
-pytest.register_assert_rewrite("tests.simulation.advice.cases")
+__all__ = ["leaders_stopped", "no_surroundings"]
 
 
 @pytest.fixture(autouse=True)

@@ -18,10 +18,10 @@ from orchestrator.core.store import Update, copy_of
 from orchestrator.core.volumes.backups.dates import completed_at
 from orchestrator.core.volumes.backups.schedule import RETRY
 from orchestrator.features.findings.storage.backups import LATE, backup_ages
-from tests.simulation.advice.cases import advised, follows, found, lose, opened
-from tests.simulation.advice.command_line import CommandLine
-from tests.simulation.control_plane.copying import EVERY, CopyingWorld
-from tests.simulation.control_plane.leader import Leader
+from tests.support.simulations.advice.cases import advised, follows, found, lose, opened
+from tests.support.simulations.advice.command_line import CommandLine
+from tests.support.simulations.control_plane.copying import EVERY, CopyingWorld
+from tests.support.simulations.control_plane.leader import Leader
 
 
 class BackupWorld(CopyingWorld):

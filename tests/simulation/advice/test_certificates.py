@@ -21,10 +21,10 @@ from orchestrator.features.https.client.problems import Problem
 from orchestrator.features.https.keeper import CertificateKeeper
 from orchestrator.features.https.orders import ORDER_FAILED, certificate_in_use
 from orchestrator.features.https.records import RecordKeeper
-from tests.simulation.advice.cases import advised, change, follows, opened, start
-from tests.simulation.advice.command_line import CommandLine
-from tests.simulation.control_plane.releases import routed_spec
-from tests.simulation.control_plane.stacks import StackWorld
+from tests.support.simulations.advice.cases import advised, change, follows, opened, start
+from tests.support.simulations.advice.command_line import CommandLine
+from tests.support.simulations.control_plane.releases import routed_spec
+from tests.support.simulations.control_plane.stacks import StackWorld
 
 SHOP, PROXY, RESOLVER = "shop.example.com", "203.0.113.7", "192.0.2.53"
 ACME = {"directory": "https://ca.test/directory"}  # unlike Let's Encrypt, it accepts any address

@@ -15,10 +15,10 @@ from orchestrator.core.store import kinds
 from orchestrator.core.volumes.backups.sets import backup_groups
 from orchestrator.features.findings.storage.waits import explain_wait
 from orchestrator.features.forecast.maintenance import maintenance_of
-from tests.simulation.advice.cases import Advice, advised, change, follows, found, lose, opened
-from tests.simulation.advice.command_line import CommandLine
-from tests.simulation.control_plane.forecasts import managers
-from tests.simulation.control_plane.stacks import StackWorld
+from tests.support.simulations.advice.cases import Advice, advised, change, follows, found, lose, opened
+from tests.support.simulations.advice.command_line import CommandLine
+from tests.support.simulations.control_plane.forecasts import managers
+from tests.support.simulations.control_plane.stacks import StackWorld
 
 BACKUPS = {"x-backups": {"to": "/backups", "secret": "vault"}}
 FAILOVER = {"x-copies": {"count": 1, "failover": "1m"}}

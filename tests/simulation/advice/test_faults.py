@@ -3,10 +3,10 @@
 import pytest
 
 from orchestrator.core.controllers import core
-from tests.simulation.advice.cases import advised, follows, opened, start, swarm
 from tests.simulation.control_plane.test_faults import raising
 from tests.simulation.control_plane.test_scenarios import image
-from tests.simulation.control_plane.world import service_spec
+from tests.support.simulations.advice.cases import advised, follows, opened, start, swarm
+from tests.support.simulations.control_plane.world import service_spec
 
 
 @follows("service:set-aside")

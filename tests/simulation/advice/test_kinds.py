@@ -10,7 +10,7 @@ from typing import get_args
 
 from orchestrator.features.findings.finding import Kind
 from tests import ROOT
-from tests.simulation.advice.cases import CASES, FOLLOWED
+from tests.support.simulations.advice.cases import CASES, FOLLOWED
 
 NOT_RUN = {
     "its command only shows something": """
@@ -36,7 +36,10 @@ IN_A_LAB = {  # these cluster tests run the printed advice, and see the finding 
     "service:no-monitoring": "test_expressions.py::test_a_queue_scales_its_workers_alerts_and_fails_a_release",
     "service:egress-refused": "test_team_limits.py::test_a_task_reaches_only_what_its_team_may",
 }
-IN_THE_SWARM_SIMULATION = {"volume:backup-partial", "stack:restore-unfinished"}  # `tests/simulation/swarm/forge.py`
+IN_THE_SWARM_SIMULATION = {
+    "volume:backup-partial",
+    "stack:restore-unfinished",
+}  # `tests/support/simulations/swarm/forge.py`
 
 
 def test_each_kind_is_run_or_says_why_not() -> None:

@@ -19,10 +19,10 @@ from orchestrator.core.identity.rotation import RotationKeeper
 from orchestrator.core.images import publishing
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.findings.cluster import limits
-from tests.simulation.advice.cases import advised, change, follows, opened, swarm
-from tests.simulation.control_plane.stacks import StackWorld
-from tests.simulation.control_plane.world import World
-from tests.unit.orchestrator.core.images.swarm import variant
+from tests.support.images.holders import variant
+from tests.support.simulations.advice.cases import advised, change, follows, opened, swarm
+from tests.support.simulations.control_plane.stacks import StackWorld
+from tests.support.simulations.control_plane.world import World
 
 
 @follows("limit:near-limit")

@@ -7,11 +7,11 @@ from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1.types_pb2 import AVAILABILITY_PAUSE, MOUNT_TYPE_VOLUME
 
 from orchestrator.core.volumes.node_data import data_only_on
-from tests.simulation.advice.cases import Advice, found, lose, opened
-from tests.simulation.advice.command_line import CommandLine
-from tests.simulation.control_plane.world import service_spec
-from tests.simulation.volumes.hosts import Host
-from tests.simulation.volumes.world import VolumeWorld
+from tests.support.simulations.advice.cases import Advice, found, lose, opened
+from tests.support.simulations.advice.command_line import CommandLine
+from tests.support.simulations.control_plane.world import service_spec
+from tests.support.simulations.volumes.hosts import Host
+from tests.support.simulations.volumes.world import VolumeWorld
 
 
 class NewHost(Host):

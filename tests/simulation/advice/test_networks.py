@@ -7,9 +7,9 @@ import pytest
 from swarm.v1.control_pb2 import RemoveRequest
 
 from orchestrator.core.store import copy_of
-from tests.simulation.advice.cases import advised, change, follows, opened
-from tests.simulation.advice.command_line import CommandLine
-from tests.simulation.control_plane.stacks import StackWorld
+from tests.support.simulations.advice.cases import advised, change, follows, opened
+from tests.support.simulations.advice.command_line import CommandLine
+from tests.support.simulations.control_plane.stacks import StackWorld
 
 SMALL, LARGE = "10.9.0.0/28", "10.8.0.0/24"
 QUICK = "--update-monitor 1s --update-parallelism 0"

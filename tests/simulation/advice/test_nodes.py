@@ -6,7 +6,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import Member
-from tests.simulation.advice.cases import (
+from tests.support.simulations.advice.cases import (
     HOSTILE,
     Case,
     advised,
@@ -19,7 +19,7 @@ from tests.simulation.advice.cases import (
     opened,
     swarm,
 )
-from tests.simulation.control_plane.world import World
+from tests.support.simulations.control_plane.world import World
 
 
 def with_hostile_name(name: str = HOSTILE, **fields: Any) -> World:

@@ -3,9 +3,9 @@
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from tests.simulation.advice.cases import Case, case, cases_of, check, lose, start, swarm
 from tests.simulation.control_plane.test_scenarios import image
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.advice.cases import Case, case, cases_of, check, lose, start, swarm
+from tests.support.simulations.control_plane.world import World, service_spec
 
 
 def three_members(world: World, *, per_node: int = 1, volume: str = "") -> str:

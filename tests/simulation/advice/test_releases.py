@@ -12,10 +12,10 @@ from orchestrator.features.findings.cluster.nodes import times_of_losses
 from orchestrator.features.findings.finding import Failing, Requests
 from orchestrator.features.notifications import messages
 from orchestrator.features.notifications.settling import SettledChanges
-from tests.simulation.advice.cases import Advice, advised, change, follows, opened
-from tests.simulation.control_plane.databases import DataWorld, forum
-from tests.simulation.control_plane.forecasts import managers
-from tests.simulation.control_plane.stacks import version_of
+from tests.support.simulations.advice.cases import Advice, advised, change, follows, opened
+from tests.support.simulations.control_plane.databases import DataWorld, forum
+from tests.support.simulations.control_plane.forecasts import managers
+from tests.support.simulations.control_plane.stacks import version_of
 
 LOGS = "swarmctl service logs shop_web"
 NAMED = f"{LOGS}; it began within ten minutes of release 2 of stack shop"

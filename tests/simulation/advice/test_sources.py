@@ -10,12 +10,12 @@ from swarm.v1.sources_pb2 import Source
 from swarm.v1.types_pb2 import Task
 
 from orchestrator.stacks.model import Stack
-from tests.simulation.advice.cases import advised, follows, opened
-from tests.simulation.advice.command_line import CommandLine
-from tests.simulation.control_plane.repository import Repository
 from tests.simulation.control_plane.test_requests import RequestWorld, files
+from tests.support.managers.api import DIGEST
+from tests.support.simulations.advice.cases import advised, follows, opened
+from tests.support.simulations.advice.command_line import CommandLine
+from tests.support.simulations.control_plane.repository import Repository
 from tests.support.supervision import StrictSupervisor
-from tests.unit.orchestrator.api.support import DIGEST
 
 pytestmark = pytest.mark.slow
 NEW, BAD = (f"sha256:{digit * 64}" for digit in "12")

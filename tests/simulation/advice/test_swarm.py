@@ -14,7 +14,8 @@ from swarm.v1.teams_pb2 import Team
 
 from agent.tasks.team_limits import NEARLY_FULL
 from orchestrator.core.store import Create, Update, copy_of
-from tests.simulation.advice.cases import (
+from tests.simulation.control_plane.test_new_defaults import drop_defaults, migrate
+from tests.support.simulations.advice.cases import (
     Case,
     advised,
     case,
@@ -28,11 +29,10 @@ from tests.simulation.advice.cases import (
     swarm,
     with_volume,
 )
-from tests.simulation.control_plane.mesh_agents import MeshWorld
-from tests.simulation.control_plane.releases import routed_spec
-from tests.simulation.control_plane.stacks import StackWorld
-from tests.simulation.control_plane.test_new_defaults import drop_defaults, migrate
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.mesh_agents import MeshWorld
+from tests.support.simulations.control_plane.releases import routed_spec
+from tests.support.simulations.control_plane.stacks import StackWorld
+from tests.support.simulations.control_plane.world import World, service_spec
 
 OLD_RECEIVER, NEW_RECEIVER = "https://chat.test/old", "https://chat.test/new"
 

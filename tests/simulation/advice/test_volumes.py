@@ -10,7 +10,8 @@ from swarm.v1.node_pb2 import RemoveNodeVolumeRequest
 
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.findings.storage.volumes import interval_warnings, other_contents_findings
-from tests.simulation.advice.cases import (
+from tests.simulation.volumes.test_sets import Shop
+from tests.support.simulations.advice.cases import (
     HOSTILE,
     Case,
     case,
@@ -23,9 +24,8 @@ from tests.simulation.advice.cases import (
     swarm,
     with_volume,
 )
-from tests.simulation.control_plane.copying import CopyingWorld
-from tests.simulation.control_plane.world import World, service_spec
-from tests.simulation.volumes.test_sets import Shop
+from tests.support.simulations.control_plane.copying import CopyingWorld
+from tests.support.simulations.control_plane.world import World, service_spec
 
 
 def copied() -> CopyingWorld:

@@ -13,10 +13,10 @@ from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes.directories import directories_on
 from orchestrator.stacks.states import has_served
-from tests.simulation.advice.cases import Advice, change, found, lose, opened, start, with_volume
-from tests.simulation.advice.command_line import CommandLine
-from tests.simulation.control_plane.stacks import StackWorld
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.advice.cases import Advice, change, found, lose, opened, start, with_volume
+from tests.support.simulations.advice.command_line import CommandLine
+from tests.support.simulations.control_plane.stacks import StackWorld
+from tests.support.simulations.control_plane.world import World, service_spec
 
 WAITS = "service:waits-for-data"
 PATH = "/srv/pg"

@@ -10,8 +10,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.progress import MAX_PROBLEM, TaskCounts
 from orchestrator.core.store import SetTaskStatus, copy_of
 from orchestrator.features.findings.storage.waits import advise_task
-from tests.simulation.advice.cases import Advice, change, found, lose
 from tests.simulation.advice.test_clusters import BACKUPS, User, user  # noqa: F401
+from tests.support.simulations.advice.cases import Advice, change, found, lose
 
 pytestmark = pytest.mark.slow
 

@@ -17,8 +17,8 @@ from agent.runtime.interface import ContainerPhase
 from agent.session.mirror import Mirror
 from agent.tasks.machine import is_final, is_stop
 from agent.tasks.supervisor import TaskSupervisor
+from tests.support.agents.fakes import FakeHost, assignments, make_revision, make_task
 from tests.support.waiting import until
-from tests.unit.agent.fakes import FakeHost, assignments, make_revision, make_task
 
 STEPS = 120
 SEEDS = range(40)

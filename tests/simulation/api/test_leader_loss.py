@@ -29,9 +29,9 @@ from orchestrator.core.raft import RaftConfig, RaftNode
 from orchestrator.core.raft.admission import join_cluster
 from orchestrator.core.store import Create, Store, Transactions
 from orchestrator.manager.bootstrap import with_defaults
+from tests.support.managers.api import DIGEST, no_agents, no_snapshot, web
+from tests.support.managers.certificates import TestAuthority
 from tests.support.waiting import until
-from tests.unit.orchestrator.api.support import DIGEST, no_agents, no_snapshot, web
-from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
 TIMEOUT = 60.0
 

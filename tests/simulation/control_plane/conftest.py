@@ -1,9 +1,3 @@
-import pytest
+from tests.support.simulations.control_plane.fixtures import leaders_stopped
 
-from tests.simulation.control_plane.leader import stop_leaders
-
-
-@pytest.fixture(autouse=True)
-def _leaders():
-    yield
-    stop_leaders()
+__all__ = ["leaders_stopped"]

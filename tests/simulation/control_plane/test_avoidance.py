@@ -14,8 +14,8 @@ from orchestrator.core.controllers.rebalancing import plan_moves
 from orchestrator.core.store import Change
 from orchestrator.core.store.states import is_live
 from orchestrator.wording.objects import problem_of
-from tests.simulation.control_plane.pods import PodWorld, pod
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.pods import PodWorld, pod
+from tests.support.simulations.control_plane.world import World, service_spec
 
 ORDERS = ("stop-first", "start-first")
 

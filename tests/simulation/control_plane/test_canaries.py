@@ -20,10 +20,10 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.progress import TaskCounts, measure_canary
 from orchestrator.features.findings.workloads.services import service_findings
-from tests.simulation.control_plane.releases import ReleaseWorld, routed_spec
 from tests.simulation.control_plane.test_scenarios import current_images, image, status
 from tests.simulation.control_plane.test_seeds import SEEDS
-from tests.simulation.control_plane.world import service_spec
+from tests.support.simulations.control_plane.releases import ReleaseWorld, routed_spec
+from tests.support.simulations.control_plane.world import service_spec
 
 
 def with_canary(spec: ServiceSpec, name: str = "better", tasks: int = 1) -> tuple[ReleaseWorld, str, set[str]]:

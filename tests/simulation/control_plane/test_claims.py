@@ -11,8 +11,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.queries.update_status import was_rolled_back
 from orchestrator.core.store import Update, copy_of
 from orchestrator.stacks.model import Stack
-from tests.simulation.control_plane.stacks import OWN, StackWorld
-from tests.simulation.control_plane.world import World
+from tests.support.simulations.control_plane.stacks import OWN, StackWorld
+from tests.support.simulations.control_plane.world import World
 
 MEMORY = {"reserve-memory": "3G"}
 NEEDS = {

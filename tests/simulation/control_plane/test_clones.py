@@ -27,8 +27,8 @@ from orchestrator.features.findings.stacks import clones as findings
 from orchestrator.stacks.model import KINDS, Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import has_outcome, has_served
-from tests.simulation.control_plane.pods import PodWorld
-from tests.simulation.control_plane.stacks import OWN, shop, version_of
+from tests.support.simulations.control_plane.pods import PodWorld
+from tests.support.simulations.control_plane.stacks import OWN, shop, version_of
 from tests.unit.volumes.test_backup_sets import backup
 
 REHEARSE = stacks.RehearsalSpec(check_service="web", check_command=["check"])

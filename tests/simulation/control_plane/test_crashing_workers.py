@@ -11,8 +11,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.progress import measure
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.services.watching import WATCH_PERIOD
-from tests.simulation.control_plane.stacks import StackWorld, shop
-from tests.simulation.control_plane.world import Agent, World
+from tests.support.simulations.control_plane.stacks import StackWorld, shop
+from tests.support.simulations.control_plane.world import Agent, World
 
 HEALTHY = types.TaskStatus(health=types.HEALTH_STATE_HEALTHY)
 

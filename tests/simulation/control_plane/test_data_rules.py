@@ -7,7 +7,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.states import has_served
-from tests.simulation.control_plane.databases import DataWorld, only, service
+from tests.support.simulations.control_plane.databases import DataWorld, only, service
 
 NFS = {"options": {"type": "nfs", "device": ":/export"}}
 

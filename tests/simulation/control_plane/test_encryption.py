@@ -7,8 +7,8 @@ from swarm.v1.types_pb2 import TASK_STATE_PENDING, Network, NetworkSpec
 
 from orchestrator.core.controllers import mesh
 from orchestrator.core.store import Create, Remove, kinds
-from tests.simulation.control_plane.mesh_agents import MeshWorld
-from tests.simulation.control_plane.world import service_spec
+from tests.support.simulations.control_plane.mesh_agents import MeshWorld
+from tests.support.simulations.control_plane.world import service_spec
 
 ROTATION = len(MeshPhase)  # steps
 

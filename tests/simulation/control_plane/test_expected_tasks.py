@@ -11,10 +11,10 @@ from orchestrator.console.health import GOOD, Health
 from orchestrator.core.controllers.progress import TaskCounts, measure
 from orchestrator.core.services.changes import create_service, update_service
 from orchestrator.core.store import Update, copy_of
-from tests.simulation.advice.cases import start, swarm
-from tests.simulation.control_plane.health import findings_of, metrics_of
-from tests.simulation.control_plane.stacks import StackWorld, shop
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.advice.cases import start, swarm
+from tests.support.simulations.control_plane.health import findings_of, metrics_of
+from tests.support.simulations.control_plane.stacks import StackWorld, shop
+from tests.support.simulations.control_plane.world import World, service_spec
 
 EDGE = "node.labels.edge==true"
 

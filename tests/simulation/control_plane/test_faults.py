@@ -15,10 +15,10 @@ from orchestrator.core.scheduler.assignment import Assigner
 from orchestrator.core.store import Create, Decision
 from orchestrator.core.store.faults import Faults
 from orchestrator.features.findings.cluster.faults import fault_findings
-from tests.simulation.control_plane.copying import CopyingWorld
-from tests.simulation.control_plane.pods import pod
 from tests.simulation.control_plane.test_pods import deployed
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.copying import CopyingWorld
+from tests.support.simulations.control_plane.pods import pod
+from tests.support.simulations.control_plane.world import World, service_spec
 
 Breaks = Callable[[pytest.MonkeyPatch, str], None]
 

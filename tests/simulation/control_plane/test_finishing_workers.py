@@ -13,9 +13,9 @@ from orchestrator.core.controllers.progress import RolloutProgress, measure
 from orchestrator.core.controllers.stall_reason import stall_reason, task_stall_reason
 from orchestrator.core.store.states import is_wanted
 from orchestrator.features.findings.workloads.services import service_findings
-from tests.simulation.control_plane.forecasts import predicted
 from tests.simulation.control_plane.test_scenarios import image, status
-from tests.simulation.control_plane.world import Agent, World, service_spec
+from tests.support.simulations.control_plane.forecasts import predicted
+from tests.support.simulations.control_plane.world import Agent, World, service_spec
 
 GRACE = 900.0
 DEADLINE = "(at most 15m, until "

@@ -16,11 +16,11 @@ from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Create, Decision, Update, copy_of
 from orchestrator.core.volumes.homes import report_of
 from orchestrator.features.forecast.report import summary
-from tests.simulation.control_plane.copying import CopyingWorld
-from tests.simulation.control_plane.forecasts import managers, predicted
-from tests.simulation.control_plane.leasing import LeasingWorld
-from tests.simulation.control_plane.world import DOWN_AFTER, World, service_spec
-from tests.simulation.volumes.world import VolumeWorld
+from tests.support.simulations.control_plane.copying import CopyingWorld
+from tests.support.simulations.control_plane.forecasts import managers, predicted
+from tests.support.simulations.control_plane.leasing import LeasingWorld
+from tests.support.simulations.control_plane.world import DOWN_AFTER, World, service_spec
+from tests.support.simulations.volumes.world import VolumeWorld
 
 GIB = 1 << 30
 

@@ -12,8 +12,8 @@ from orchestrator.stacks.hooks import keep_order
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import plan
 from orchestrator.stacks.states import has_served
-from tests.simulation.control_plane.databases import DataWorld, only, service
-from tests.simulation.control_plane.world import Agent
+from tests.support.simulations.control_plane.databases import DataWorld, only, service
+from tests.support.simulations.control_plane.world import Agent
 
 HOOKS = {
     "keys": ("pre-install", "0"),

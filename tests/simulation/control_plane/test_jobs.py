@@ -13,7 +13,7 @@ from orchestrator.core.controllers.modes import jobs
 from orchestrator.core.controllers.preview import Preview, preview
 from orchestrator.core.controllers.progress import TaskCounts, measure
 from orchestrator.core.store import Snapshot, copy_of
-from tests.simulation.control_plane.world import World
+from tests.support.simulations.control_plane.world import World
 
 MINUTE = 60.0
 ALLOW, FORBID, REPLACE = (

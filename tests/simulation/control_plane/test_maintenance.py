@@ -11,12 +11,12 @@ from swarm.v1.overview_pb2 import Maintenance
 from orchestrator.core.controllers.slots import DRAIN_GRACE_PERIOD
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.features.forecast.maintenance import maintenance_of
-from tests.simulation.control_plane.copying import CopyingWorld
-from tests.simulation.control_plane.forecasts import managers, predicted
-from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.test_serving import Members
 from tests.simulation.control_plane.test_shutdowns import announce
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.copying import CopyingWorld
+from tests.support.simulations.control_plane.forecasts import managers, predicted
+from tests.support.simulations.control_plane.health import findings_of
+from tests.support.simulations.control_plane.world import World, service_spec
 
 
 def state(world: World, node_id: str) -> Maintenance:

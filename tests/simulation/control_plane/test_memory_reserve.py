@@ -5,7 +5,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Update, copy_of
 from orchestrator.core.store.states import is_unplaceable
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.world import World, service_spec
 
 GIB = 1 << 30
 

@@ -14,7 +14,7 @@ from orchestrator.manager.migration.settings import begin_cleanup, migrate_clust
 from orchestrator.manager.migration.statuses import migrate_statuses
 from tests.simulation.control_plane.test_clones import CloneWorld, with_database
 from tests.simulation.control_plane.test_clones_yield import preview, release, serving
-from tests.simulation.control_plane.world import World
+from tests.support.simulations.control_plane.world import World
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import CreateOneOffRequest
 
 from orchestrator.api.services.one_offs import create_one_off
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.world import World, service_spec
 
 
 def started(world: World, replicas: int = 1, **given: list[str]) -> str:

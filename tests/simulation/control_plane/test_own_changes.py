@@ -16,9 +16,9 @@ from orchestrator.features.delivery.requests.approval import approve
 from orchestrator.features.delivery.requests.rollbacks import roll_back
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.states import has_served
-from tests.simulation.control_plane.databases import DataWorld, forum
-from tests.simulation.control_plane.stacks import version_of
 from tests.simulation.control_plane.test_requests import RequestWorld, files
+from tests.support.simulations.control_plane.databases import DataWorld, forum
+from tests.support.simulations.control_plane.stacks import version_of
 
 pytestmark = pytest.mark.slow
 

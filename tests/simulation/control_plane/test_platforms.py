@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from swarm.v1.types_pb2 import ServiceSpec
 
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.world import World, service_spec
 
 AMD64, ARM64 = ["n1", "n2"], ["n3", "n4"]
 

@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.store import SetTaskStatus, Update, copy_of
 from orchestrator.core.store.states import is_live
 from orchestrator.stacks.model import Stack
-from tests.simulation.control_plane.pods import PodWorld, pod
+from tests.support.simulations.control_plane.pods import PodWorld, pod
 
 START_FIRST, STOP_FIRST = types.UPDATE_ORDER_START_FIRST, types.UPDATE_ORDER_STOP_FIRST
 ORDERS = pytest.mark.parametrize("order", [START_FIRST, STOP_FIRST], ids=["start-first", "stop-first"])

@@ -4,9 +4,9 @@ from itertools import islice
 
 import pytest
 
-from tests.simulation.control_plane.judge import ACTIONS, Judge, rounds_of
 from tests.soak import plan
 from tests.soak.plan import Action, Kind, Round
+from tests.support.simulations.control_plane.judge import ACTIONS, Judge, rounds_of
 
 pytestmark = pytest.mark.slow
 

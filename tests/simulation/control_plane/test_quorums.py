@@ -11,8 +11,8 @@ from swarm.v1.control_pb2 import MoveServiceRequest
 from orchestrator.api.volumes import moves
 from orchestrator.core.controllers.disruption import slots_blocking_stop
 from orchestrator.core.controllers.progress import measure
-from tests.simulation.control_plane.health import findings_of
-from tests.simulation.control_plane.quorums import QuorumWorld
+from tests.support.simulations.control_plane.health import findings_of
+from tests.support.simulations.control_plane.quorums import QuorumWorld
 
 DRAIN, ACTIVE = types.AVAILABILITY_DRAIN, types.AVAILABILITY_ACTIVE
 shapes = pytest.mark.parametrize("shape", ["services", "slots"])

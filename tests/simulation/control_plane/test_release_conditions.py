@@ -17,9 +17,9 @@ from orchestrator.core.controllers.scaling import may_scale
 from orchestrator.core.store import Update, copy_of
 from orchestrator.core.store.states import is_ended, is_serving
 from orchestrator.stacks.model import Stack
-from tests.simulation.control_plane.stacks import OWN, StackWorld, version_of
 from tests.simulation.control_plane.test_scenarios import image
-from tests.simulation.control_plane.world import service_spec
+from tests.support.simulations.control_plane.stacks import OWN, StackWorld, version_of
+from tests.support.simulations.control_plane.world import service_spec
 
 DURATION = 60  # seconds
 SECOND_SCRAPE = 45  # seconds after a task's start

@@ -22,8 +22,8 @@ from orchestrator.features.findings.stacks.releases import release_findings
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served, is_finished
-from tests.simulation.control_plane.databases import DataWorld, forum, only, service
-from tests.simulation.control_plane.stacks import version_of
+from tests.support.simulations.control_plane.databases import DataWorld, forum, only, service
+from tests.support.simulations.control_plane.stacks import version_of
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.dispatcher.leader.nodes import NodeIntents, Ready
 from orchestrator.core.queries.renamed_hosts import MAX_FORMER_NAMES, note_former_name
 from orchestrator.core.store import copy_of
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.world import World, service_spec
 
 OLD = "node.hostname==n1"
 

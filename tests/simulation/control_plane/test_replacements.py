@@ -28,7 +28,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.store import Create
 from tests.simulation.control_plane.test_scenarios import current_images, image, status
-from tests.simulation.control_plane.world import World, pausing, service_spec
+from tests.support.simulations.control_plane.world import World, pausing, service_spec
 
 GIB = 1 << 30
 

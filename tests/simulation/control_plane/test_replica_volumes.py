@@ -9,8 +9,8 @@ from orchestrator.core.store import Create
 from orchestrator.core.store.states import holds_node_resources
 from orchestrator.core.volumes.node_data import data_only_on
 from orchestrator.features.findings.storage.replicas import split_replica_findings
-from tests.simulation.advice.cases import change, start
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.advice.cases import change, start
+from tests.support.simulations.control_plane.world import World, service_spec
 
 
 def mounting(replicas: int, target: str = "/data", source: str = "files", *, label: str = "") -> types.ServiceSpec:

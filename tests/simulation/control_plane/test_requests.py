@@ -27,9 +27,9 @@ from orchestrator.features.delivery.sources import follower
 from orchestrator.features.findings.stacks.sources import source_findings
 from orchestrator.stacks.model import Stack
 from orchestrator.wording.requests import stage_of
-from tests.simulation.control_plane.repository import Repository
-from tests.simulation.control_plane.stacks import version_of
 from tests.simulation.control_plane.test_clones import CloneWorld, with_database
+from tests.support.simulations.control_plane.repository import Repository
+from tests.support.simulations.control_plane.stacks import version_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.essential]
 POLICY = ReleasePolicy(rehearse=True, checks=[ReleaseCheck(service="web", command=["check"])])

@@ -1,4 +1,4 @@
-"""Which release a restore returns to. `tests/simulation/swarm/forge.py` plays whole restores, with real agents."""
+"""Which release a restore returns to. `tests/support/simulations/swarm/forge.py` plays whole restores, with real agents."""
 
 import pytest
 from swarm.basics.clock import timestamp
@@ -15,7 +15,7 @@ from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.features.delivery.releases.history import KEPT_RELEASES
 from orchestrator.features.findings.storage.backups import restore_findings
-from tests.simulation.control_plane.stacks import OWN, StackWorld
+from tests.support.simulations.control_plane.stacks import OWN, StackWorld
 
 
 @pytest.fixture

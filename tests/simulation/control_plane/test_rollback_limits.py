@@ -7,8 +7,8 @@ from orchestrator.core.store import kinds
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
 from orchestrator.wording.releases import changes_of
-from tests.simulation.control_plane.databases import DataWorld, forum, only, service
-from tests.simulation.control_plane.stacks import OWN
+from tests.support.simulations.control_plane.databases import DataWorld, forum, only, service
+from tests.support.simulations.control_plane.stacks import OWN
 
 
 @pytest.fixture

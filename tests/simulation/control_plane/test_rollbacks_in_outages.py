@@ -9,9 +9,9 @@ from orchestrator.core.controllers.progress import RolloutProgress, measure
 from orchestrator.core.store import copy_of
 from orchestrator.core.store.states import is_serving
 from orchestrator.stacks.model import Stack
-from tests.simulation.control_plane.health import findings_of
-from tests.simulation.control_plane.pods import PodWorld, pod
-from tests.simulation.control_plane.stacks import version_of
+from tests.support.simulations.control_plane.health import findings_of
+from tests.support.simulations.control_plane.pods import PodWorld, pod
+from tests.support.simulations.control_plane.stacks import version_of
 
 STOP_FIRST, START_FIRST = types.UPDATE_ORDER_STOP_FIRST, types.UPDATE_ORDER_START_FIRST
 SHAPES = ["stop-first", "start-first", "volumes", "ordered", "global", "pod", "sidecar"]

@@ -18,7 +18,7 @@ from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.queries.update_status import is_paused, was_rolled_back
 from orchestrator.core.services.downtime import downtime_warnings
 from orchestrator.core.store import Update, copy_of
-from tests.simulation.control_plane.world import Agent, World
+from tests.support.simulations.control_plane.world import Agent, World
 
 DOMAIN = {"domain": ["shop.test,port=80"]}
 NGINX = {"domain": ["front.test,port=80"], "depends-on": ["web"]}

@@ -40,7 +40,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.objects.networks import remove_network
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
-from tests.simulation.control_plane.world import World, pausing, service_spec
+from tests.support.simulations.control_plane.world import World, pausing, service_spec
 
 
 def image(name: str):

@@ -8,7 +8,7 @@ from orchestrator.core.controllers import core
 from orchestrator.core.dispatcher.assignments.needs import Needs
 from orchestrator.core.services.revisions import KEPT_REVISIONS
 from orchestrator.core.store import Key, kinds
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.world import World, service_spec
 
 
 def rotate() -> World:

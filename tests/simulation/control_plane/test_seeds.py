@@ -16,7 +16,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.store import kinds
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.world import World, service_spec
 
 SEEDS = (
     [int(os.environ["SWARM_SEED"])] if "SWARM_SEED" in os.environ else range(int(os.environ.get("SWARM_SEEDS", "40")))

@@ -8,9 +8,9 @@ from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.controllers.rebalancing import plan_moves
 from orchestrator.core.store import copy_of
 from orchestrator.core.store.states import is_serving
-from tests.simulation.control_plane.forecasts import predicted
-from tests.simulation.control_plane.health import findings_of
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.forecasts import predicted
+from tests.support.simulations.control_plane.health import findings_of
+from tests.support.simulations.control_plane.world import World, service_spec
 
 BETTER = {"container": {"image": "better"}}
 

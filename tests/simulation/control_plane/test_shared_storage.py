@@ -10,8 +10,8 @@ from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.services import roles
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings.storage.waits import advise_task
-from tests.simulation.control_plane.leasing import LeasingWorld
-from tests.simulation.control_plane.world import service_spec
+from tests.support.simulations.control_plane.leasing import LeasingWorld
+from tests.support.simulations.control_plane.world import service_spec
 
 NFS = {"type": "nfs", "device": ":/export"}
 

@@ -17,7 +17,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.controllers.slots import DRAIN_GRACE_PERIOD
 from orchestrator.core.store import Update, copy_of
 from tests.simulation.control_plane.test_replacements import fewest
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.world import World, service_spec
 
 
 def announce(world: World, node_id: str, shutting_down: bool = True) -> None:

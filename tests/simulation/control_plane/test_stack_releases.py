@@ -11,7 +11,7 @@ from orchestrator.core.store import Remove, kinds
 from orchestrator.features.delivery.releases import draft, history
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.states import has_served, is_finished
-from tests.simulation.control_plane.stacks import FAULTS, StackWorld, shop, version_of
+from tests.support.simulations.control_plane.stacks import FAULTS, StackWorld, shop, version_of
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from orchestrator.core.consensus import ConsensusStatus
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings import Observed, all_findings
 from tests.simulation.control_plane.test_seeds import SEEDS
-from tests.simulation.control_plane.world import DOWN_AFTER, World, service_spec
+from tests.support.simulations.control_plane.world import DOWN_AFTER, World, service_spec
 
 PROXY = "n1"
 LEADING = Observed(ConsensusStatus("leader", 1, "m", 1, 1, ()))

@@ -4,8 +4,8 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Update, copy_of
-from tests.simulation.control_plane.databases import DataWorld, forum
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.databases import DataWorld, forum
+from tests.support.simulations.control_plane.world import World, service_spec
 
 
 def upgrade(world: World) -> None:

@@ -4,7 +4,7 @@ import pytest
 from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, ServiceSpec
 
 from orchestrator.core.store import Update, copy_of
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.world import World, service_spec
 
 
 def with_plugin(replicas: int) -> ServiceSpec:

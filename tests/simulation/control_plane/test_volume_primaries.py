@@ -21,7 +21,7 @@ from orchestrator.core.store import Update, copy_of
 from orchestrator.core.store.states import is_live
 from orchestrator.core.volumes import failover
 from orchestrator.features.findings.storage.waits import explain_wait
-from tests.simulation.control_plane.copying import CopyingWorld
+from tests.support.simulations.control_plane.copying import CopyingWorld
 
 
 def primary_of(world: CopyingWorld) -> str:

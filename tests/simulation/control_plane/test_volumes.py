@@ -29,7 +29,7 @@ from orchestrator.core.volumes.node_data import data_only_on
 from orchestrator.features.findings.stacks.unfinished import unfinished_findings
 from orchestrator.features.findings.storage.waits import explain_wait
 from orchestrator.features.findings.workloads.services import service_findings
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.world import World, service_spec
 
 NAMES = ("data", "logs", "cache")
 

@@ -4,7 +4,7 @@ import pytest
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN
 
 from orchestrator.core.store.states import is_serving
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.world import World, service_spec
 
 
 class Bounded(World):

@@ -8,7 +8,7 @@ from swarm.v1.types_pb2 import TASK_STATE_RUNNING
 
 from agent.images.peers import acquisition
 from orchestrator.core.images.tracker import MAX_PULLS, MAX_UPLOADS, OVERDUE
-from tests.simulation.images.swarm import DIGEST, PULL, TRANSFER, Swarm
+from tests.support.simulations.image_distribution import DIGEST, PULL, TRANSFER, Swarm
 
 pytestmark = pytest.mark.slow
 

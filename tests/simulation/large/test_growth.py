@@ -23,8 +23,8 @@ from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.forecast.report import forecast
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
-from tests.simulation.control_plane.forecasts import managers
-from tests.simulation.control_plane.stacks import OWN, StackWorld
+from tests.support.simulations.control_plane.forecasts import managers
+from tests.support.simulations.control_plane.stacks import OWN, StackWorld
 
 Shape = Callable[[types.ServiceSpec, int], object]  # completes the service with this number
 COPIED = "shop_copied"  # begins the names of volumes with copies

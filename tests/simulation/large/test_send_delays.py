@@ -12,9 +12,9 @@ from orchestrator.core.consensus import Leadership
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.sessions.send_queue import MAX_PAUSE
 from orchestrator.core.store import Create, SetTaskStatus
+from tests.support.managers.dispatcher_worlds import BACK, World, task
 from tests.support.supervision import StrictSupervisor
 from tests.support.virtual_time import VirtualLoop
-from tests.unit.orchestrator.core.dispatcher.worlds import BACK, World, task
 
 NODES = 250
 

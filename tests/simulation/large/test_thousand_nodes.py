@@ -10,7 +10,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.dispatcher import liveness
 from orchestrator.core.dispatcher.relay import server
 from orchestrator.core.store import Update, copy_of
-from tests.simulation.large.swarm import CALLER, Swarm
+from tests.support.simulations.large_swarm import CALLER, Swarm
 from tests.support.virtual_time import VirtualLoop
 
 pytestmark = pytest.mark.slow

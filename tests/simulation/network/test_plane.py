@@ -13,7 +13,7 @@ from swarm.basics.errors import InternalError
 from swarm.network.mesh import MeshPhase, port_of
 
 from agent.network.mesh.plane import RETRY_INTERVAL
-from tests.simulation.network.node import ENCRYPTED, LOCAL, STANDALONE, TASKS, Node
+from tests.support.simulations.network.node import ENCRYPTED, LOCAL, STANDALONE, TASKS, Node
 from tests.support.virtual_time import VirtualLoop
 from tests.support.waiting import until
 

@@ -14,8 +14,8 @@ from orchestrator.core.raft import framing, membership, replication
 from orchestrator.core.raft.config import CompactionPolicy
 from orchestrator.core.raft.engine import RaftRole
 from orchestrator.core.raft.proposals import Outcome, Proposal
-from tests.simulation.raft import world
-from tests.simulation.raft.hosts import Host
+from tests.support.simulations.raft import world
+from tests.support.simulations.raft.hosts import Host
 
 
 def settled() -> tuple[world.World, Host, Host, Host]:

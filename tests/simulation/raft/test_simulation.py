@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.simulation.raft import world
+from tests.support.simulations.raft import world
 
 pytestmark = pytest.mark.slow
 

@@ -11,9 +11,9 @@ import pysyncobj.syncobj as library
 import pytest
 from pysyncobj import SyncObj
 
-from tests.simulation.raft import world
-from tests.simulation.raft.stock_host import Registers, StockHost
 from tests.support.linearizability import violations
+from tests.support.simulations.raft import world
+from tests.support.simulations.raft.stock_host import Registers, StockHost
 
 pytestmark = pytest.mark.slow
 

@@ -20,11 +20,11 @@ def tell(*lines):
 
 
 def main():
-    from tests.simulation.swarm.defects import DEFECTS
-    from tests.simulation.swarm.faults import NoSuchCommit
-    from tests.simulation.swarm.plays import PLAYS
-    from tests.simulation.swarm.world import Violation
     from tests.soak import promises
+    from tests.support.simulations.swarm.defects import DEFECTS
+    from tests.support.simulations.swarm.faults import NoSuchCommit
+    from tests.support.simulations.swarm.plays import PLAYS
+    from tests.support.simulations.swarm.world import Violation
 
     parser = argparse.ArgumentParser(prog=f"python -m {MODULE}", description=__doc__)
     parser.add_argument("seed", type=int, help="the first seed")

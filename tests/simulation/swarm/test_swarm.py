@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.swarm.defects import DEFECTS
-from tests.simulation.swarm.overlaps.kept_seeds import KEPT_SEEDS
+from tests.support.simulations.swarm.defects import DEFECTS
+from tests.support.simulations.swarm.overlaps.kept_seeds import KEPT_SEEDS
 
 pytestmark = pytest.mark.slow
 

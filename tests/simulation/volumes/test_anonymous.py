@@ -10,8 +10,8 @@ from orchestrator.core.volumes.emptying import mounts_left_by_change, replacemen
 from orchestrator.core.volumes.node_data import data_only_on
 from orchestrator.core.volumes.usage import services_using
 from orchestrator.features.findings.storage.volumes import volume_findings
-from tests.simulation.control_plane.world import service_spec
-from tests.simulation.volumes.anonymous_world import PATH, AnonymousWorld
+from tests.support.simulations.control_plane.world import service_spec
+from tests.support.simulations.volumes.anonymous_world import PATH, AnonymousWorld
 
 
 def start_first(spec: types.ServiceSpec) -> None:

@@ -11,7 +11,7 @@ from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, AVAILABI
 
 from orchestrator.core.controllers.volumes.evictions import MAX_IDLE_MOVES
 from orchestrator.features.findings.storage.waits import explain_wait
-from tests.simulation.volumes.many import ManyVolumes
+from tests.support.simulations.volumes.many import ManyVolumes
 
 
 def moving(world: ManyVolumes) -> list[str]:

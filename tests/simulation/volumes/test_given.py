@@ -26,11 +26,11 @@ from orchestrator.core.volumes.given_volumes import (
 )
 from orchestrator.core.volumes.removal import volume_users
 from orchestrator.core.volumes.usage import holders_of
-from tests.simulation.control_plane.world import World
-from tests.simulation.volumes.histories import Operator
-from tests.simulation.volumes.hosts import Disk
-from tests.simulation.volumes.world import VolumeWorld
 from tests.support.effort import at_most_lines
+from tests.support.simulations.control_plane.world import World
+from tests.support.simulations.volumes.histories import Operator
+from tests.support.simulations.volumes.hosts import Disk
+from tests.support.simulations.volumes.world import VolumeWorld
 
 SETUPS = [set(), {"copies"}, {"backups"}, {"copies", "failover"}]
 

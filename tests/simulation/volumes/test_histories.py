@@ -10,8 +10,8 @@ from swarm.v1.types_pb2 import Term
 from orchestrator.core.volumes import contents as known_contents
 from orchestrator.core.volumes.removal import volume_users
 from orchestrator.core.volumes.writers import OldWriters
-from tests.simulation.volumes.histories import Operator, live
-from tests.simulation.volumes.world import VolumeWorld
+from tests.support.simulations.volumes.histories import Operator, live
+from tests.support.simulations.volumes.world import VolumeWorld
 
 
 @pytest.mark.essential

@@ -13,8 +13,8 @@ from swarm.v1.node_pb2 import FindNodeVolumeResponse
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Volume
 
 from orchestrator.api.volumes.promotion import promote
-from tests.simulation.advice.cases import opened
-from tests.simulation.volumes.many import ManyVolumes
+from tests.support.simulations.advice.cases import opened
+from tests.support.simulations.volumes.many import ManyVolumes
 
 STAGES = pytest.mark.parametrize("stage", ["begun", "copied", "leaving", "switched"])
 

@@ -22,13 +22,13 @@ from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.volumes.refusals import why_not_leave, why_not_replace
 from orchestrator.features.findings.teams import member_of
-from tests.simulation.advice.cases import change
-from tests.simulation.control_plane.forecasts import managers, predicted
-from tests.simulation.control_plane.health import findings_of
 from tests.simulation.control_plane.test_maintenance import drain
-from tests.simulation.control_plane.world import World, service_spec
-from tests.simulation.volumes.anonymous_world import AnonymousWorld
-from tests.simulation.volumes.world import VolumeWorld
+from tests.support.simulations.advice.cases import change
+from tests.support.simulations.control_plane.forecasts import managers, predicted
+from tests.support.simulations.control_plane.health import findings_of
+from tests.support.simulations.control_plane.world import World, service_spec
+from tests.support.simulations.volumes.anonymous_world import AnonymousWorld
+from tests.support.simulations.volumes.world import VolumeWorld
 
 
 def holding(*volumes: dict) -> World:

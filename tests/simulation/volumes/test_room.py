@@ -7,8 +7,8 @@ from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, PUBLISH_MODE_HOST, ServiceSpe
 
 from orchestrator.api.volumes.moves import move
 from orchestrator.core.volumes.departures import departures
-from tests.simulation.control_plane.world import service_spec
-from tests.simulation.volumes.many import ManyVolumes
+from tests.support.simulations.control_plane.world import service_spec
+from tests.support.simulations.volumes.many import ManyVolumes
 
 GIB = 1 << 30
 

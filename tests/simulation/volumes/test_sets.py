@@ -16,9 +16,9 @@ from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings.storage.volumes import MENTIONED_FOR, volume_findings
 from orchestrator.features.forecast.report import forecast, summary
-from tests.simulation.control_plane.forecasts import managers, predicted
-from tests.simulation.control_plane.world import service_spec
-from tests.simulation.volumes.world import COPY_EVERY, VolumeWorld
+from tests.support.simulations.control_plane.forecasts import managers, predicted
+from tests.support.simulations.control_plane.world import service_spec
+from tests.support.simulations.volumes.world import COPY_EVERY, VolumeWorld
 
 USERS = {"files": "app", "rows": "db"}
 PROTECTED = {"copies", "failover"}

@@ -16,8 +16,8 @@ from agent.daemon import Daemon
 from agent.node import children
 from agent.node.options import Options
 from agent.standalone.containers import StandaloneContainers
+from tests.support.agents.fakes import FakeHost
 from tests.support.waiting import until
-from tests.unit.agent.fakes import FakeHost
 
 
 def daemon_of(tmp_path: Path, supervisor: Supervisor | None = None, docker_socket: Path | None = None) -> Daemon:

@@ -9,9 +9,9 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from agent.metrics import AgentMetrics
 from agent.node.host_usage import host_usage
 from agent.runtime.interface import ContainerStats
+from tests.support.agents.fakes import make_revision, make_task, mirror_of
+from tests.support.agents.nodes import Node
 from tests.support.metrics import check_format, samples
-from tests.unit.agent.fakes import make_revision, make_task, mirror_of
-from tests.unit.agent.nodes import Node
 
 
 async def test_the_page_describes_the_node_and_its_containers(tmp_path: Path) -> None:

@@ -15,9 +15,9 @@ from agent.host.layout import ContainerOwner
 from agent.services.containers import NodeContainersService
 from agent.services.volumes import NodeVolumesService
 from agent.standalone.records import Records
+from tests.support.agents.standalone import Host, request
 from tests.support.trash import trash_of
 from tests.unit.agent.images.storage.test_garbage import id_of, store
-from tests.unit.agent.standalone.support import Host, request
 
 
 @pytest.fixture

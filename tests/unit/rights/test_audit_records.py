@@ -9,8 +9,8 @@ from swarm.audit.methods import UNRECORDED, type_of
 from swarm.identity.authorization import ALLOWED, RELAYED, is_for_viewers
 from swarm.identity.peers import Role
 
-from tests.unit.rights.served import serving
-from tests.unit.rights.world import METHODS
+from tests.support.managers.guarded_server import serving
+from tests.support.managers.marked_world import METHODS
 
 NODES = {Role.MANAGER, Role.WORKER}
 # The reports only tell of other calls, and those leave their own records.

@@ -21,8 +21,8 @@ from swarm.v1.overview_pb2 import ForecastRequest
 from swarm.v1.sources_pb2 import SourceSpec
 
 from agent.volumes.blocks.changes import MAX_RANGES
-from tests.unit.rights.served import serving
-from tests.unit.rights.world import METHODS
+from tests.support.managers.guarded_server import serving
+from tests.support.managers.marked_world import METHODS
 
 CALLERS = (Role.ADMIN, Role.LOCAL, Role.WORKER, Role.ANONYMOUS)
 SESSION = "/swarm.v1.Dispatcher/Session"  # has a rate limit in bytes, and `dispatcher.sessions.reports`

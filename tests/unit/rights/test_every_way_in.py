@@ -25,9 +25,17 @@ from orchestrator.console.layout import SECTIONS
 from orchestrator.console.reading import Managers
 from orchestrator.core.store import Update, copy_of
 from tests import ROOT
-from tests.unit.orchestrator.api.support import CONTEXT
-from tests.unit.orchestrator.core.identity.certificates import TestAuthority
-from tests.unit.rights.world import FOR_ADMINS, FOR_NO_ROLE, METHODS, NAME, World, running_world, types_within
+from tests.support.managers.api import CONTEXT
+from tests.support.managers.certificates import TestAuthority
+from tests.support.managers.marked_world import (
+    FOR_ADMINS,
+    FOR_NO_ROLE,
+    METHODS,
+    NAME,
+    World,
+    running_world,
+    types_within,
+)
 
 STRANGERS = (Role.WORKER, Role.SERVER)
 CERTIFIED = (*STRANGERS, Role.VIEWER, Role.ADMIN, Role.MANAGER)

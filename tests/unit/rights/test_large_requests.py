@@ -38,8 +38,8 @@ from tests.bench.stalls import (
     templated_config,
 )
 from tests.support.effort import at_most_lines
+from tests.support.managers.api import Api, ServedApi
 from tests.support.members import served_to_members
-from tests.unit.orchestrator.api.support import Api, ServedApi
 
 TEAMS = [Create(Team(id=name, spec=TeamSpec(name=name))) for name in ("shop", "blog")]
 LARGE_SPEC = service("web", 1000)

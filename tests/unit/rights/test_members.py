@@ -22,9 +22,9 @@ from swarm.v1.users_pb2 import Credential
 
 from orchestrator.core.objects.plain import PLAIN
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
+from tests.support.managers.api import web
+from tests.support.managers.marked_world import FOR_ADMINS, METHODS, NAME, World, running_world
 from tests.support.members import member_certificate, with_rights
-from tests.unit.orchestrator.api.support import web
-from tests.unit.rights.world import FOR_ADMINS, METHODS, NAME, World, running_world
 
 IMAGE, IMAGE_ID = f"{NAME}/app", f"sha256:{'1' * 64}"
 TRACES = re.compile(rf"(?<![A-Za-z0-9+/]){NAME}(?![A-Za-z0-9+/])|\x02{NAME}|{IMAGE}|{IMAGE_ID}|{FOR_ADMINS}".encode())

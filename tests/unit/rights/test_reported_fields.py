@@ -12,7 +12,7 @@ from google.protobuf.descriptor import Descriptor
 from swarm.identity.authorization import ALLOWED, RELAYED
 from swarm.identity.peers import Role
 
-from tests.unit.rights.world import METHODS
+from tests.support.managers.marked_world import METHODS
 
 # Each row is a message and some of its fields. A field that holds a message needs no entry, but that message's fields do.
 

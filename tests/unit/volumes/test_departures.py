@@ -23,7 +23,7 @@ from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.volumes.departures import departures
 from orchestrator.core.volumes.homes import is_lost, possible_users
 from orchestrator.core.volumes.moves import finish_namesake_move
-from tests.unit.orchestrator.api.support import ServedApi
+from tests.support.managers.api import ServedApi
 from tests.unit.orchestrator.api.volumes.test_moves import drain, node, service, task, volume, world
 
 SNAPSHOT = "data.before-2027-01-01T000000"

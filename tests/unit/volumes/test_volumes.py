@@ -34,9 +34,9 @@ from agent.volumes.store import VolumeStore
 from orchestrator.api.listing import MAX_PAGE
 from orchestrator.cli import main
 from orchestrator.core.store import Create, Update, copy_of
+from tests.support.agents.fakes import FakeRuntime
 from tests.support.hostile_archives import OUTSIDE, Member, tar
-from tests.unit.agent.fakes import FakeRuntime
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.support.managers.api import ServedApi, web
 
 STANDALONE = "c" * 64
 

@@ -2,6 +2,8 @@
 
 It prints each response as JSON, by the scene and the request: its status, and its body. A scene ends early if it cannot
 prepare a step.
+
+It runs in the release's checkout, so its imports name the modules of that release's tests.
 """
 
 import json

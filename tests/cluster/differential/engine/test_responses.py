@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.differential.engine import containers, inside, resources
-from tests.cluster.differential.engine.known import KNOWN, is_known
-from tests.cluster.differential.engine.recording import IMAGE, Engine, differences
 from tests.support import docker26
 from tests.support.image_archives import busybox
 from tests.support.lab import isolate, temporary_lab
+from tests.support.like_docker.engine import containers, inside, resources
+from tests.support.like_docker.engine.known import KNOWN, is_known
+from tests.support.like_docker.engine.recording import IMAGE, Engine, differences
 
 MANUAL = Path(__file__).parents[4] / "docs/reference/docker.md"
 SCENES = (*containers.SCENES, *inside.SCENES, *resources.SCENES)

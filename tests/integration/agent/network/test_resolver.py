@@ -10,9 +10,9 @@ import pytest
 from dnslib import DNSRecord
 
 from agent.network.dns import server, upstream
+from tests.support.agents.running_resolver import TEST_TIMEOUT, LocalContainer, LocalResolver
 from tests.support.https.haproxy_task import haproxy_task
 from tests.support.waiting import eventually
-from tests.unit.agent.network.running_resolver import TEST_TIMEOUT, LocalContainer, LocalResolver
 
 pytestmark = pytest.mark.slow
 CONFIGURATION = """

@@ -3,8 +3,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.agent.proxy.support import Node, balancer_before, running_application, running_node
 from tests.support.https.balancer import Balancer
+from tests.support.https.proxy_node import Node, balancer_before, running_application, running_node
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from urllib.parse import quote, unquote
 
 import pytest
 
-from tests.integration.agent.proxy.support import Node, service, snapshot, task
+from tests.support.https.proxy_node import Node, service, snapshot, task
 
 STATUSES = {
     "https://shop.test/wp-login.php?a=1,2": 403,

@@ -15,7 +15,7 @@ from agent.proxy.configuration import CHROOT, MAIN, SOCKET_VARIABLE, ProxyHost, 
 from agent.proxy.directory import usable_pem
 from agent.proxy.sites import sites_of
 from agent.proxy.snapshot import ProxySnapshot
-from tests.integration.agent.proxy.support import USERS, certificate, service, snapshot, task
+from tests.support.https.proxy_node import USERS, certificate, service, snapshot, task
 
 MARK = "INJECTED"
 HOSTILE = [

@@ -7,7 +7,7 @@ import pytest
 from swarm.specs.https.secrets import MAX_PAGE
 
 from agent.proxy import configuration
-from tests.integration.agent.proxy.support import USERS, Node, service, snapshot, task
+from tests.support.https.proxy_node import USERS, Node, service, snapshot, task
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.root

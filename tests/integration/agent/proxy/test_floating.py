@@ -10,7 +10,7 @@ from swarm.v1.proxy_pb2 import Election
 
 from agent.proxy.floating.configuration import HEALTH, MAIN, SHELL, Interfaces, files_of
 from orchestrator.features.https.records import is_healthy
-from tests.integration.agent.proxy.support import Node, service, snapshot
+from tests.support.https.proxy_node import Node, service, snapshot
 
 HOST = Interfaces(
     [("lan", ip_interface("10.0.0.1/24")), ("lan", ip_interface("fd00::1/64")), ("wan", ip_interface("192.0.2.1/32"))],

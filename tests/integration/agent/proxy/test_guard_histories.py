@@ -21,7 +21,7 @@ from agent.proxy.snapshot import ProxySnapshot
 from orchestrator.cli import main
 from orchestrator.core.dispatcher.assignments.proxies import proxied_service
 from orchestrator.core.store import kinds
-from tests.integration.agent.proxy.support import USERS, Node, certificate
+from tests.support.https.proxy_node import USERS, Node, certificate
 from tests.unit.orchestrator.api.services.test_guards import reaper  # noqa: F401
 from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
 

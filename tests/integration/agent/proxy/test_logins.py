@@ -25,8 +25,8 @@ from agent.host.unprivileged import NOBODY
 from agent.proxy import process
 from agent.proxy.console import ConsoleProcess
 from agent.proxy.snapshot import ProxySnapshot
-from tests.integration.agent.proxy.support import Node, service, snapshot, task
 from tests.support.https.haproxy_task import haproxy_task
+from tests.support.https.proxy_node import Node, service, snapshot, task
 from tests.support.waiting import eventually, until
 
 pytestmark = pytest.mark.root

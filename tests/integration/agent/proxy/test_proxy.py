@@ -17,8 +17,8 @@ from agent.proxy import configuration, process
 from agent.proxy import proxy as proxy_module
 from agent.proxy.proxy import this_host
 from agent.proxy.snapshot import ProxySnapshot, backend_name
-from tests.integration.agent.proxy.support import Node, certificate, service, snapshot, task
 from tests.support.https.load import Requests, load, web_socket
+from tests.support.https.proxy_node import Node, certificate, service, snapshot, task
 from tests.support.libraries import preloadable
 from tests.support.rights import has_ipv6_loopback
 from tests.support.waiting import eventually

@@ -17,7 +17,7 @@ import pytest
 from swarm.specs.https.proxies import HEALTH_PATH
 from swarm.v1.proxy_pb2 import CanaryTraffic
 
-from tests.integration.agent.proxy.support import (
+from tests.support.https.proxy_node import (
     Node,
     certificate,
     reserved_port,

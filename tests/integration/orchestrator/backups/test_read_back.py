@@ -22,9 +22,9 @@ from orchestrator.features.findings.storage.read_back import read_back_findings
 from tests.integration.orchestrator.backups.test_scheduled import served
 from tests.integration.swarm.host.test_restic import version
 from tests.support.clock import ManualClock
+from tests.support.managers.dispatcher_worlds import World
 from tests.support.repositories import flip_a_bit, packs_by_size, part_of
 from tests.support.waiting import TIMEOUT
-from tests.unit.orchestrator.core.dispatcher.worlds import World
 
 __all__ = ["version"]
 pytestmark = pytest.mark.slow

@@ -20,7 +20,7 @@ from orchestrator.backups.scheduled import ScheduledBackups
 from orchestrator.cli.commands.swarm.fetching import fetched_snapshot
 from orchestrator.core.store import Create, Update, copy_of
 from tests.support.clock import ManualClock
-from tests.unit.orchestrator.core.dispatcher.worlds import World
+from tests.support.managers.dispatcher_worlds import World
 
 
 async def served(world: World, requested: int) -> types.Cluster:

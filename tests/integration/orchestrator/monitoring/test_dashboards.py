@@ -22,7 +22,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.teams import member_of
 from orchestrator.monitoring.panels import definitions, model
 from orchestrator.monitoring.settings import DASHBOARDS, as_yaml
-from tests.integration.orchestrator.monitoring.served import Agent, Server, agent_of, running
+from tests.support.monitoring.served import Agent, Server, agent_of, running
 from tests.support.prometheus import Prometheus, grafana_queries
 from tests.support.waiting import eventually
 from tests.unit.orchestrator.features.findings.test_findings import node, swarm

@@ -12,8 +12,8 @@ from swarm.v1.dashboards_pb2 import Dashboard
 
 from orchestrator.features.findings.teams import member_of
 from orchestrator.monitoring.panels.definitions import INTERNAL
-from tests.integration.orchestrator.monitoring.served import Agent, Server, agent_of, running
 from tests.integration.orchestrator.monitoring.test_dashboards import state
+from tests.support.monitoring.served import Agent, Server, agent_of, running
 from tests.support.prometheus import Prometheus, grafana_queries
 from tests.support.waiting import eventually
 from tests.unit.orchestrator.features.findings.test_findings import swarm

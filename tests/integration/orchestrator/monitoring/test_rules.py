@@ -17,9 +17,9 @@ from orchestrator.monitoring.panels.definitions import UPDATES
 from orchestrator.monitoring.settings import DASHBOARDS, RULES
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.metrics import manager_page
+from tests.support.managers.dispatcher_worlds import BACK, service, task
 from tests.support.metrics import PROMTOOL, samples
 from tests.support.prometheus import grafana_queries
-from tests.unit.orchestrator.core.dispatcher.worlds import BACK, service, task
 from tests.unit.orchestrator.prometheus.test_metrics import cluster
 
 

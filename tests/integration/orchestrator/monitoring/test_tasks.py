@@ -29,12 +29,12 @@ from orchestrator.monitoring import settings
 from orchestrator.prometheus.monitoring_port import MonitoringPort
 from orchestrator.prometheus.scrape_watch import read_targets, unscraped_services
 from orchestrator.prometheus.task_relay import MAX_PER_SERVICE, TaskRelay
-from tests.integration.agent.proxy.support import reserved_port
 from tests.support.exporters import Exporters, exporters, ok
+from tests.support.https.proxy_node import reserved_port
 from tests.support.lab import TestLab
+from tests.support.managers.dispatcher_worlds import World, node, service, task
 from tests.support.prometheus import hurried
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.dispatcher.worlds import World, node, service, task
 
 pytestmark = pytest.mark.root
 PORTS = {"web": "1, 2", "liar": "3", "huge": "4", "html": "5", "closed": "6", "hangs": "7", "twice": "8"}

@@ -12,9 +12,9 @@ import pytest
 from orchestrator.cli import main
 from orchestrator.core.store import kinds
 from orchestrator.core.store.hidden import without_hidden
+from tests.support.managers.api import ServedApi
 from tests.support.members import served_to_members
 from tests.support.sops import encrypt, new_age_key
-from tests.unit.orchestrator.api.support import ServedApi
 
 pytestmark = pytest.mark.slow
 WITH_ENV = "services: {web: {image: nginx, env_file: a.env}}"

@@ -13,9 +13,9 @@ from orchestrator.client.login.addresses import parse_address
 from orchestrator.client.login.connection import find_port
 from orchestrator.console.access.gate import Gate
 from orchestrator.console.access.managers import ManagerEndpoints
-from tests.integration.orchestrator.users.conftest import Swarm, two_managers
 from tests.support.confirmations import fields_of, text
 from tests.support.laptop import Laptop
+from tests.support.managers.two_managers import Swarm, two_managers
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow

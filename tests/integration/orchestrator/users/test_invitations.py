@@ -22,8 +22,8 @@ from orchestrator.client.login.connection import LoginPort, find_port
 from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoint, Target
 from orchestrator.core.identity.authority import DAY, RootAuthority, Subject
-from tests.integration.orchestrator.users.conftest import Swarm
 from tests.support.laptop import TIMEOUT, Laptop
+from tests.support.managers.two_managers import Swarm
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow

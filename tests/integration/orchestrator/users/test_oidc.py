@@ -14,9 +14,9 @@ from swarm.v1 import users_pb2 as users
 
 from orchestrator.client.login.addresses import parse_address
 from orchestrator.client.login.connection import find_port
-from tests.integration.orchestrator.users.conftest import Swarm
 from tests.support.chromium import CHROMIUM
 from tests.support.laptop import TIMEOUT, Laptop
+from tests.support.managers.two_managers import Swarm
 from tests.support.oidc import CLIENT_SECRET, OidcProvider, oidc_provider, sign_in
 from tests.support.waiting import eventually
 

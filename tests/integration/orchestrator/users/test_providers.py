@@ -9,10 +9,10 @@ import pytest
 
 from orchestrator.client.login.addresses import parse_address
 from orchestrator.client.login.connection import find_port
-from tests.integration.orchestrator.users.conftest import Swarm, two_managers
 from tests.support import providers
 from tests.support.commands import swarmctl
 from tests.support.laptop import TIMEOUT, Laptop
+from tests.support.managers.two_managers import Swarm, two_managers
 from tests.support.providers import CLIENT, SECRET, TV_CLIENT, TV_SECRET, Provider
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:EdDSA is deprecated")]

@@ -19,9 +19,9 @@ from orchestrator.console.access.browsers import SESSION_COOKIE
 from orchestrator.console.access.gate import Gate
 from orchestrator.console.access.login import MAX_ATTEMPT_BYTES, MAX_ATTEMPTS
 from orchestrator.console.access.managers import ManagerEndpoints
-from tests.integration.orchestrator.users.conftest import Swarm
 from tests.support import providers
 from tests.support.laptop import TIMEOUT
+from tests.support.managers.two_managers import Swarm
 
 pytestmark = pytest.mark.slow
 

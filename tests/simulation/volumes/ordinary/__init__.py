@@ -1,1 +1,0 @@
-"""No ordinary command loses data: random commands without `--force`, `--yes` or a removal of data, while hosts fail."""

@@ -4,9 +4,9 @@ import argparse
 import sys
 from contextlib import nullcontext
 
-from tests.simulation.volumes.ordinary.defects import DEFECTS, planted
-from tests.simulation.volumes.ordinary.history import play
-from tests.simulation.volumes.ordinary.programs import STACKS
+from tests.support.simulations.volumes.ordinary.defects import DEFECTS, planted
+from tests.support.simulations.volumes.ordinary.history import play
+from tests.support.simulations.volumes.ordinary.programs import STACKS
 
 
 def main() -> int:

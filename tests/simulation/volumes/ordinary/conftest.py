@@ -1,1 +1,3 @@
-from tests.simulation.control_plane.conftest import _leaders  # noqa: F401
+from tests.support.simulations.control_plane.fixtures import leaders_stopped
+
+__all__ = ["leaders_stopped"]

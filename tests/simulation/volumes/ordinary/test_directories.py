@@ -7,9 +7,9 @@ from swarm.v1.control_pb2 import MoveServiceRequest, PromoteVolumeRequest
 from orchestrator.api.volumes.moves import move
 from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.services.changes import create_service
-from tests.simulation.volumes.ordinary.commands import Operator
-from tests.simulation.volumes.ordinary.programs import PROGRAMS, Program
-from tests.simulation.volumes.ordinary.world import StorageWorld
+from tests.support.simulations.volumes.ordinary.commands import Operator
+from tests.support.simulations.volumes.ordinary.programs import PROGRAMS, Program
+from tests.support.simulations.volumes.ordinary.world import StorageWorld
 
 
 def running(program: Program | str, write_rate: float = 1.0) -> tuple[StorageWorld, Operator]:

@@ -7,7 +7,7 @@ from swarm.v1.control_pb2 import MoveServiceRequest
 
 from orchestrator.api.volumes.moves import move
 from tests.simulation.volumes.ordinary.test_directories import running
-from tests.simulation.volumes.ordinary.world import StorageWorld
+from tests.support.simulations.volumes.ordinary.world import StorageWorld
 
 
 def move_to_n5(world: StorageWorld) -> list:

@@ -5,9 +5,9 @@ import re
 import pytest
 from swarm.basics.errors import SwarmError
 
-from tests.simulation.volumes.ordinary.defects import DEFECTS, planted
-from tests.simulation.volumes.ordinary.history import play
-from tests.simulation.volumes.ordinary.programs import STACKS
+from tests.support.simulations.volumes.ordinary.defects import DEFECTS, planted
+from tests.support.simulations.volumes.ordinary.history import play
+from tests.support.simulations.volumes.ordinary.programs import STACKS
 
 SEARCHED_SEEDS = 100  # for each defect
 

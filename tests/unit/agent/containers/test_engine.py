@@ -16,8 +16,8 @@ from agent.containers import states
 from agent.containers.events import EXITED, RUNNING
 from agent.containers.states import Event, State
 from agent.host.layout import ContainerOwner
-from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
-from tests.unit.agent.standalone.support import Host, request
+from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
+from tests.support.agents.standalone import Host, request
 
 TASK = "0123456789abcdefghijklmno"
 NAME = f"web.1.{TASK}"

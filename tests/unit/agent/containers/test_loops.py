@@ -16,11 +16,11 @@ from agent.logs.rotation import Rotation
 from agent.plugins.keeper import PluginKeeper
 from agent.runtime.oci import OciRuntime
 from agent.standalone.records import Records
+from tests.support.agents.nodes import briefly
+from tests.support.agents.standalone import Host, request
 from tests.support.supervision import FaultySupervisor
 from tests.support.waiting import until
 from tests.unit.agent.host.test_processes import bundle, monitor
-from tests.unit.agent.nodes import briefly
-from tests.unit.agent.standalone.support import Host, request
 from tests.unit.agent.standalone.test_containers import host
 from tests.unit.agent.standalone.test_log_drivers import received, server, started, write
 

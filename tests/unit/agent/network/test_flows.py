@@ -11,9 +11,9 @@ from agent.network.dns.records import network_records
 from agent.network.flows import FlowCleaner
 from agent.network.kernel import conntrack
 from agent.network.view import NetworkView
-from tests.simulation.network.kernel import installed
-from tests.simulation.network.node import Node, address
-from tests.unit.agent.network.cluster import BACKEND, endpoint, overlay, service, view
+from tests.support.agents.network_views import BACKEND, endpoint, overlay, service, view
+from tests.support.simulations.network.kernel import installed
+from tests.support.simulations.network.node import Node, address
 
 pytestmark = pytest.mark.virtual_time
 

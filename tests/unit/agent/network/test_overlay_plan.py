@@ -13,7 +13,7 @@ from agent.network.host import devices
 from agent.network.kernel import rtnetlink
 from agent.network.layout import overlay_alias
 from agent.network.overlay_plan import HostState, changes, desired, overlay_of
-from tests.unit.agent.network.cluster import BACKEND, CLOSED, INGRESS, PEERS, endpoint, overlay, realised, view
+from tests.support.agents.network_views import BACKEND, CLOSED, INGRESS, PEERS, endpoint, overlay, realised, view
 
 
 def _state(*overlays: object, peers: object = PEERS) -> HostState:

@@ -20,8 +20,8 @@ from agent.network.kernel.ruleset import NftTable
 from agent.network.overlay_plan import HostChanges, HostState
 from agent.network.plane import LinuxDataPlane
 from agent.network.wiring import Wiring
+from tests.support.agents.network_views import BACKEND, CLOSED, overlay, view
 from tests.support.waiting import until
-from tests.unit.agent.network.cluster import BACKEND, CLOSED, overlay, view
 
 ATTACHMENT = types.NetworkAttachment(network_id=BACKEND.id, address="10.0.16.5/20", mac="02:42:0a:00:10:05")
 

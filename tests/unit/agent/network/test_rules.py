@@ -15,7 +15,7 @@ from agent.network.kernel.ruleset import NftTable
 from agent.network.layout import node_zone
 from agent.network.view import HostPort, NetworkView
 from agent.network.wiring import Wiring, wire
-from tests.unit.agent.network.cluster import (
+from tests.support.agents.network_views import (
     BACKEND,
     CLOSED,
     INGRESS,

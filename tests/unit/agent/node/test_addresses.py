@@ -19,11 +19,11 @@ from agent.node.addresses.watch import AddressWatch
 from agent.node.options import Options
 from agent.node.paths import connection_error
 from agent.node.record import NodeFile, NodeRecord
+from tests.support.agents.fakes import assignments
+from tests.support.agents.nodes import Node
+from tests.support.managers.certificates import MANAGER, WORKER
 from tests.support.ports import free_port
 from tests.support.waiting import until
-from tests.unit.agent.fakes import assignments
-from tests.unit.agent.nodes import Node
-from tests.unit.orchestrator.core.identity.certificates import MANAGER, WORKER
 
 RECORD = NodeRecord("n1", "c1", "10.1.0.5", listen_address="127.0.0.1", agent_port=0, managers=("10.1.0.1:2378",))
 

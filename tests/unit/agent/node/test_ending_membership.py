@@ -23,11 +23,11 @@ from agent.node.manager_process import ManagerProcess
 from agent.node.parts import LeaveTimeouts
 from agent.node.record import NodeFile, NodeRecord
 from agent.runtime.interface import ContainerState
+from tests.support.agents.fakes import assignments
+from tests.support.agents.manager_program import LOCKED_MANAGER, process_of
+from tests.support.agents.nodes import Node
+from tests.support.managers.certificates import MANAGER
 from tests.support.waiting import until
-from tests.unit.agent.fakes import assignments
-from tests.unit.agent.manager_program import LOCKED_MANAGER, process_of
-from tests.unit.agent.nodes import Node
-from tests.unit.orchestrator.core.identity.certificates import MANAGER
 
 
 @pytest.fixture

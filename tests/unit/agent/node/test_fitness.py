@@ -16,10 +16,10 @@ from swarm.v1.types_pb2 import HostFault
 from agent.node.fitness import disks, tunnels, watch
 from agent.node.paths import neighbours_of
 from agent.session.mirror_file import MirrorFile
+from tests.support.agents.fakes import assignments, make_revision, make_task
+from tests.support.agents.nodes import Node
 from tests.support.waiting import eventually, until
-from tests.unit.agent.fakes import assignments, make_revision, make_task
 from tests.unit.agent.node.test_leaving import SlowDisk
-from tests.unit.agent.nodes import Node
 
 
 @pytest.mark.parametrize(

@@ -13,9 +13,9 @@ from agent.host.kernel_files import KernelFiles
 from agent.node import host_problems
 from agent.node.host_problems import HostProblems, certificate_problems, clock_problems, disk_problems, memory_problems
 from agent.session.clocks import ClockComparison
+from tests.support.agents.nodes import Node
 from tests.support.clock import ManualClock
 from tests.support.waiting import until
-from tests.unit.agent.nodes import Node
 
 GIB = 1 << 30
 

@@ -22,9 +22,9 @@ from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
 from agent.session.mirror_file import MirrorEntry, MirrorFile
 from orchestrator.cli.commands.swarm import membership as commands
+from tests.support.agents.fakes import FakeDataPlane, assignments, make_revision, make_task, mirror_of
+from tests.support.agents.nodes import Node
 from tests.support.waiting import idle, until
-from tests.unit.agent.fakes import FakeDataPlane, assignments, make_revision, make_task, mirror_of
-from tests.unit.agent.nodes import Node
 
 
 @pytest.fixture

@@ -19,13 +19,13 @@ from agent.node.member import JoinedNode
 from agent.node.options import Options
 from agent.node.paths import PathProbes
 from agent.node.record import NodeFile, NodeRecord
+from tests.support.agents.fakes import assignments, make_revision, make_task, mirror_of
+from tests.support.agents.nodes import Node
+from tests.support.managers.certificates import MANAGER
 from tests.support.supervision import FaultySupervisor
 from tests.support.waiting import TIMEOUT, until
-from tests.unit.agent.fakes import assignments, make_revision, make_task, mirror_of
 from tests.unit.agent.node.test_docker_socket import PROGRAM, answer, options
-from tests.unit.agent.nodes import Node
 from tests.unit.agent.test_daemon import daemon_of
-from tests.unit.orchestrator.core.identity.certificates import MANAGER
 
 __all__ = ["options"]
 

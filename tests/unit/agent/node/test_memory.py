@@ -12,8 +12,8 @@ from agent.node.memory.kills import KernelLog, TaskKills
 from agent.node.memory.rules import MIB, shortage
 from agent.runtime.cgroups import Hierarchies
 from agent.runtime.host import order_switch
+from tests.support.agents.nodes import Node
 from tests.support.waiting import until
-from tests.unit.agent.nodes import Node
 
 LIMIT = 1600 * MIB  # of a host with 2 GiB
 TASKS = [TaskMemory("t1", "db.1", 300 * MIB), TaskMemory("t2", "web.1", 0)]

@@ -26,8 +26,8 @@ from agent.node.options import Options, parse
 from agent.node.record import NodeFile, NodeRecord
 from agent.tasks.events import Report
 from agent.tasks.records import TaskRecord, TaskRecords, next_status
+from tests.support.agents.manager_program import LOCKED_MANAGER
 from tests.support.waiting import until
-from tests.unit.agent.manager_program import LOCKED_MANAGER
 
 RECORD = NodeRecord("n1", "c1", "10.0.0.1", managers=("10.0.0.1:2378",))
 

@@ -7,9 +7,9 @@ from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.v1 import node_pb2
 
 from agent.node import recovery
+from tests.support.agents.nodes import Node
+from tests.support.managers.certificates import MANAGER
 from tests.support.waiting import until
-from tests.unit.agent.nodes import Node
-from tests.unit.orchestrator.core.identity.certificates import MANAGER
 
 
 @pytest.mark.parametrize("what", ["recover", "restore"])

@@ -13,9 +13,9 @@ from swarm.identity.peers import Peer, Role, TlsFiles
 
 from agent.node.manager_process import ManagerProcess
 from agent.node.member import JoinedNode
+from tests.support.agents.nodes import WORKER, Node, Renewals, wanted
+from tests.support.managers.certificates import MANAGER
 from tests.support.waiting import until
-from tests.unit.agent.nodes import WORKER, Node, Renewals, wanted
-from tests.unit.orchestrator.core.identity.certificates import MANAGER
 
 
 @pytest.fixture

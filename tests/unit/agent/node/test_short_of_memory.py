@@ -22,9 +22,9 @@ from agent.node import manager_process
 from agent.node.manager_process import ManagerProcess
 from agent.node.options import Options
 from agent.session.mirror_file import MirrorFile
+from tests.support.agents.manager_program import LOCKED_MANAGER
+from tests.support.agents.nodes import Node
 from tests.support.waiting import idle, until
-from tests.unit.agent.manager_program import LOCKED_MANAGER
-from tests.unit.agent.nodes import Node
 
 
 class Short:

@@ -12,9 +12,9 @@ from swarm.v1 import types_pb2 as types
 
 from agent.node.member import JoinedNode
 from agent.node.shutdown import Timeouts, stop_containers
+from tests.support.agents.fakes import make_revision, make_task, mirror_of
+from tests.support.agents.nodes import Node
 from tests.support.waiting import until
-from tests.unit.agent.fakes import make_revision, make_task, mirror_of
-from tests.unit.agent.nodes import Node
 
 PATIENT = Timeouts(manager=600, replacement=600)
 

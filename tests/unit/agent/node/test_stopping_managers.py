@@ -12,8 +12,8 @@ from agent.host import processes
 from agent.node import manager_process
 from agent.node.manager_process import ManagerProcess
 from agent.node.options import Options
+from tests.support.agents.manager_program import process_of
 from tests.support.waiting import idle, until
-from tests.unit.agent.manager_program import process_of
 
 SLOW_MANAGER = """
 import fcntl, os, signal, sys, time

@@ -14,8 +14,8 @@ from agent.host import kernel_limits, processes
 from agent.host.kernel_files import KernelFiles
 from agent.node import updates
 from agent.node.host_problems import kernel_table_problems
+from tests.support.agents.nodes import Node
 from tests.support.waiting import TIMEOUT, until
-from tests.unit.agent.nodes import Node
 
 
 @pytest.mark.parametrize("obstacle", ["", "no update", "no swarm", "slow start", "build", "no manager"])

@@ -33,10 +33,10 @@ from agent.services import archives
 from agent.services.builds import ARCHIVE
 from agent.services.images import ImagesService
 from agent.services.logs import NodeAgentService, Searched, TaskLog, following, merged
+from tests.support.agents.fakes import ONE_PERCENT_FREE, FakeHost, FakeImages
 from tests.support.nesting import nest
 from tests.support.small_console import Container, Host
 from tests.support.waiting import idle
-from tests.unit.agent.fakes import ONE_PERCENT_FREE, FakeHost, FakeImages
 
 
 async def pieces(*items: Any) -> AsyncIterator[Any]:

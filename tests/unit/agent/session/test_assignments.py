@@ -18,8 +18,8 @@ from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self, StaleAssignments
 from agent.session.mirror_file import MirrorFile
 from agent.session.networks import NetworkApplier
+from tests.support.agents.fakes import FakeDataPlane, assignments, make_revision, make_task
 from tests.support.waiting import idle
-from tests.unit.agent.fakes import FakeDataPlane, assignments, make_revision, make_task
 
 ME = Self("n1", 3, "10.9.0.1")
 

@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.session.mirror import Mirror
 from agent.session.mirror_file import MirrorFile
-from tests.unit.agent.fakes import FakeHost, assignments, make_revision, make_task
+from tests.support.agents.fakes import FakeHost, assignments, make_revision, make_task
 
 _write = os.write
 

@@ -3,7 +3,7 @@
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.session.mirror import Mirror
-from tests.unit.agent.fakes import assignments, make_task
+from tests.support.agents.fakes import assignments, make_task
 
 
 def test_the_removal_of_an_unknown_kind_is_passed_over() -> None:

@@ -20,8 +20,8 @@ from agent.proxy.snapshot import ProxySnapshot
 from agent.session.assigned import Assigned
 from agent.session.mirror import Self
 from agent.session.proxy import ProxyApplier, routed_large_services
+from tests.support.agents.fakes import FakeDataPlane
 from tests.support.waiting import until
-from tests.unit.agent.fakes import FakeDataPlane
 
 Object = dispatcher.AssignedObject
 

@@ -21,8 +21,8 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherServicer, add_DispatcherServi
 
 from agent.session.client import SessionClient
 from agent.session.mirror import StaleAssignments
+from tests.support.agents.fakes import assignments, make_task
 from tests.support.waiting import until
-from tests.unit.agent.fakes import assignments, make_task
 
 Script = Callable[["Conversation"], Awaitable[None]]
 

@@ -29,8 +29,8 @@ from agent.containers.events import CREATED, EXITED, PAUSED, RUNNING
 from agent.host.layout import ContainerOwner
 from agent.standalone import changes, launch
 from agent.standalone.containers import StandaloneContainers
+from tests.support.agents.standalone import Host, records, request, volume
 from tests.support.waiting import until
-from tests.unit.agent.standalone.support import Host, records, request, volume
 
 
 @pytest.fixture

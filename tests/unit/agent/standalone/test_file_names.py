@@ -6,7 +6,7 @@ from swarm.basics.errors import NotFound, to_status
 from swarm.v1.containers_pb2 import ContainerRequest
 
 from agent.images.changes import ChangedPath, ChangeKind
-from tests.unit.agent.standalone.support import Host, Images, request
+from tests.support.agents.standalone import Host, Images, request
 from tests.unit.agent.standalone.test_containers import host
 
 __all__ = ["host"]

@@ -11,8 +11,8 @@ import pytest
 
 from agent.standalone.containers import StandaloneContainers
 from agent.standalone.controller import StandaloneController
+from tests.support.agents.standalone import Host, request
 from tests.support.waiting import until
-from tests.unit.agent.standalone.support import Host, request
 from tests.unit.agent.standalone.test_containers import host
 
 __all__ = ["host"]

@@ -17,8 +17,8 @@ from swarm.v1 import types_pb2 as types
 from agent.tasks import anonymous
 from agent.volumes import discarding
 from agent.volumes.discarding import Discarder
+from tests.support.agents.fakes import make_revision, make_task, mirror_of
 from tests.support.waiting import until
-from tests.unit.agent.fakes import make_revision, make_task, mirror_of
 from tests.unit.agent.tasks.test_tasks import RUNNING, SHUTDOWN, Agents, agents  # noqa: F401
 
 NAME = lasting_name(make_task(), "/data")

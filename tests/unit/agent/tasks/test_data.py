@@ -17,8 +17,8 @@ from agent.tasks import data
 from agent.volumes import file_lists, upgrades
 from agent.volumes.listing import Settled
 from agent.volumes.replication import capture
+from tests.support.agents.fakes import make_revision, make_task, mirror_of
 from tests.support.waiting import until
-from tests.unit.agent.fakes import make_revision, make_task, mirror_of
 from tests.unit.agent.tasks.test_readiness import CHECKED, Program
 from tests.unit.agent.tasks.test_tasks import RUNNING, Agents, agents  # noqa: F401
 

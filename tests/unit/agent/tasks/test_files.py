@@ -15,8 +15,8 @@ from agent.runtime.interface import BindMount, ContainerPhase
 from agent.runtime.secret_variables import SecretVariables
 from agent.session.mirror import Mirror
 from agent.tasks.supervisor import TaskSupervisor
+from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.support.waiting import until
-from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
 
 @pytest.fixture

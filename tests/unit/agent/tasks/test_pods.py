@@ -13,8 +13,8 @@ from agent.runtime.interface import ExecResult
 from agent.tasks import sidecars
 from agent.tasks.events import Phase
 from agent.tasks.pods import pods_to_keep
+from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.support.waiting import until
-from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
 READY, RUNNING = types.TASK_STATE_READY, types.TASK_STATE_RUNNING
 SHUTDOWN, FAILED = types.TASK_STATE_SHUTDOWN, types.TASK_STATE_FAILED

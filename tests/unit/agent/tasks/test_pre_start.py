@@ -6,8 +6,8 @@ from swarm.v1 import types_pb2 as types
 from agent.runtime.interface import BindMount, ContainerPhase
 from agent.session.mirror import Mirror
 from agent.volumes.leases import NoLease
+from tests.support.agents.fakes import FakeContainer, FakeHost, make_revision, make_task, mirror_of
 from tests.support.waiting import until
-from tests.unit.agent.fakes import FakeContainer, FakeHost, make_revision, make_task, mirror_of
 from tests.unit.agent.tasks.test_tasks import RUNNING, SHUTDOWN, Agents, agents  # noqa: F401
 
 # ruff: noqa: F811 – the fixture is imported

@@ -14,8 +14,8 @@ from agent.containers.settings import HealthCheck, readiness_check
 from agent.runtime.interface import ExecResult
 from agent.session.mirror import Mirror
 from agent.tasks.writes import TaskWrites
+from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.support.waiting import until
-from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
 RUNNING, FAILED = types.TASK_STATE_RUNNING, types.TASK_STATE_FAILED
 OPENING, ROUTE_CLOSED = types.TASK_CAUSE_OPENING_PORTS, types.TASK_CAUSE_ROUTE_CLOSED

@@ -11,8 +11,8 @@ from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import ContainerPhase, ExecResult
 from agent.tasks.supervisor import TaskSupervisor
+from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.support.waiting import until
-from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.agent.tasks.test_tasks import RUNNING, SHUTDOWN, Agents, agents  # noqa: F401 – a fixture
 
 FAILED = types.TASK_STATE_FAILED

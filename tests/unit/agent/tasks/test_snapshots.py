@@ -10,8 +10,8 @@ from swarm.v1 import types_pb2 as types
 
 from agent.session.mirror import Mirror
 from agent.volumes import upgrades
+from tests.support.agents.fakes import make_revision, make_task, mirror_of
 from tests.support.waiting import until
-from tests.unit.agent.fakes import make_revision, make_task, mirror_of
 from tests.unit.agent.tasks.test_data import SNAPSHOT, contents, rows  # noqa: F401
 from tests.unit.agent.tasks.test_tasks import RUNNING, Agents, agents  # noqa: F401
 

@@ -20,9 +20,9 @@ from agent.tasks.records import TaskRecord, TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes import guard
 from agent.volumes.leases import NoLease
+from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.support.nesting import nest
 from tests.support.waiting import idle, until
-from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
 RUNNING, SHUTDOWN = types.TASK_STATE_RUNNING, types.TASK_STATE_SHUTDOWN
 

@@ -8,8 +8,8 @@ import pytest
 from swarm.concurrency.cancellation import cancel_and_wait
 
 from agent.tasks import team_limits
+from tests.support.agents.fakes import make_revision, make_task, mirror_of
 from tests.support.waiting import until
-from tests.unit.agent.fakes import make_revision, make_task, mirror_of
 
 
 @pytest.mark.virtual_time

@@ -11,10 +11,10 @@ from swarm.host import durable
 from swarm.v1 import types_pb2 as types
 
 from agent.volumes.store import SwarmHooks, VolumeStore
+from tests.support.agents.fakes import FakeHost, assignments, make_revision, make_task, mirror_of
+from tests.support.agents.nodes import Node
+from tests.support.agents.standalone import Host, request
 from tests.support.waiting import until
-from tests.unit.agent.fakes import FakeHost, assignments, make_revision, make_task, mirror_of
-from tests.unit.agent.nodes import Node
-from tests.unit.agent.standalone.support import Host, request
 
 PLAIN = types.VolumeSpec(name="data")
 ASKED = types.VolumeSpec(name="data", options={"type": "tmpfs", "device": "first"})

@@ -16,9 +16,9 @@ from agent.containers import host_paths
 from agent.containers.host_paths import ExpectedPaths, Loss
 from agent.host.mounting import unmount
 from agent.tasks.supervisor import TaskSupervisor
+from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
+from tests.support.agents.standalone import Host, request
 from tests.support.waiting import until
-from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
-from tests.unit.agent.standalone.support import Host, request
 
 RUNNING = types.TASK_STATE_RUNNING
 

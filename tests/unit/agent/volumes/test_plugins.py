@@ -25,8 +25,8 @@ from agent.volumes.mounting import mount
 from agent.volumes.plugins.drivers import Drivers
 from agent.volumes.plugins.protocol import PluginDown
 from agent.volumes.store import VolumeStore
+from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.support.waiting import until
-from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 
 pytestmark = pytest.mark.root
 SPEC = VolumeSpec(name="data", driver="fake:latest", options={"password": "sesame"})

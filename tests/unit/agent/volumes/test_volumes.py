@@ -21,7 +21,7 @@ from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes import store
 from agent.volumes.store import VolumeStore
 from agent.volumes.subpaths import create_subpath, pinned_subpaths
-from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
+from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
 
 RUNNING = types.TASK_STATE_RUNNING
 FILES = {f"{number}": f"content {number}" for number in range(20)}

@@ -2,7 +2,7 @@
 
 # ruff: noqa: F811  the fixture is imported
 
-from tests.integration.agent.proxy.support import certificate
+from tests.support.https.proxy_node import certificate
 from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
 
 

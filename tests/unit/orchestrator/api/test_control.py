@@ -26,7 +26,7 @@ from orchestrator.api.services.images import ImageLookup
 from orchestrator.core.consensus import Member, MemberStatus
 from orchestrator.core.objects.networks import remove_network
 from orchestrator.core.store import Change, Create, Result, SetTaskStatus, Store, Update, copy_of
-from tests.unit.orchestrator.api.support import CONTEXT, DIGEST, Api, first, web
+from tests.support.managers.api import CONTEXT, DIGEST, Api, first, web
 
 
 @pytest_asyncio.fixture

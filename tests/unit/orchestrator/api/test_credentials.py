@@ -14,7 +14,7 @@ from orchestrator.api.credentials import login_for
 from orchestrator.core.controllers.reaper import reap_service
 from orchestrator.core.objects.logins import MAX_LOGINS
 from orchestrator.core.store import kinds
-from tests.unit.orchestrator.api.support import CONTEXT, Api, web
+from tests.support.managers.api import CONTEXT, Api, web
 
 
 @pytest.fixture(autouse=True)

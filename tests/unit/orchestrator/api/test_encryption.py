@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.store import Create, Remove, kinds
 from orchestrator.validation.clusters import check_cluster_spec
-from tests.unit.orchestrator.api.support import CONTEXT, Api, web
+from tests.support.managers.api import CONTEXT, Api, web
 
 
 @pytest.fixture(autouse=True)

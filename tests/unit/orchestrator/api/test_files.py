@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main
 from orchestrator.core.store import kinds
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.support.managers.api import ServedApi, web
 
 Run = Callable[..., str]
 

@@ -8,7 +8,7 @@ from swarm.v1.overview_pb2 import ExplainServiceRequest, ExplainServiceResponse,
 from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.core.store import Change, Create, SetTaskStatus, Update, copy_of
 from orchestrator.features.findings import Observed, all_findings
-from tests.unit.orchestrator.api.support import CONTEXT, Api, web
+from tests.support.managers.api import CONTEXT, Api, web
 
 GIB = 1 << 30
 

@@ -10,8 +10,8 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.health_history import KEPT, PERIOD, Health, HealthHistory, HealthSeries
 from orchestrator.core.store import Create, Store
+from tests.support.managers.api import CONTEXT, Api, web
 from tests.support.waiting import idle
-from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 
 START = 1_700_000_040.0  # the beginning of a period
 

@@ -8,7 +8,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create
-from tests.unit.orchestrator.api.support import CONTEXT, Api, web
+from tests.support.managers.api import CONTEXT, Api, web
 
 
 def spec(name: str = "web", replicas: int = 2, **container: Any) -> types.ServiceSpec:

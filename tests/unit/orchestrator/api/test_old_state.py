@@ -7,7 +7,7 @@ from swarm.v1 import control_pb2 as control
 
 from orchestrator.core.store import Update, copy_of
 from orchestrator.manager.migration.steps import Migration
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.support.managers.api import ServedApi, web
 
 
 def test_a_write_waits_for_the_migration(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,7 @@ from swarm.v1.overview_pb2 import ListEventsRequest
 
 from orchestrator.api.overview import DEDUPLICATION_WINDOW, EventRecorder
 from orchestrator.core.store import Create, Remove, kinds
-from tests.unit.orchestrator.api.support import CONTEXT, Api, first, web
+from tests.support.managers.api import CONTEXT, Api, first, web
 
 
 @pytest_asyncio.fixture

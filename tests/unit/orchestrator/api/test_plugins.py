@@ -21,9 +21,9 @@ from orchestrator.cli import main
 from orchestrator.core.store import kinds
 from orchestrator.docker.plugins import read_config, shown_plugin
 from orchestrator.features.findings.workloads.trust import trust_findings
+from tests.support.images.signing import Key
+from tests.support.managers.api import ServedApi
 from tests.support.plugins import CONFIG
-from tests.unit.agent.images.signatures.signing import Key
-from tests.unit.orchestrator.api.support import ServedApi
 
 IMAGES = {
     "store": {"Plugin": CONFIG},

@@ -21,7 +21,7 @@ from swarm.v1.traffic_pb2 import Responses, ServiceTraffic, Traffic, TrafficRequ
 from swarm.v1.traffic_pb2_grpc import NodeProxyServicer, add_NodeProxyServicer_to_server
 
 from orchestrator.core.store import Create, Update, copy_of
-from tests.unit.orchestrator.api.support import CONTEXT, Api, web
+from tests.support.managers.api import CONTEXT, Api, web
 
 
 class Agent(NodeAgentServicer, NodeProxyServicer, NodeUsageServicer):

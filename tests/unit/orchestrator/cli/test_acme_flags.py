@@ -9,7 +9,7 @@ from swarm.v1.routes_pb2 import AcmeSpec
 
 from orchestrator.cli import main
 from orchestrator.cli.commands.swarm.init_flags import SwarmFlags
-from tests.unit.orchestrator.api.support import ServedApi
+from tests.support.managers.api import ServedApi
 
 Swarmctl = Callable[..., tuple[int, str]]
 

@@ -16,7 +16,7 @@ from orchestrator.cli.commands.service.logs import LogFlags, Printer
 from orchestrator.cli.formatting import output
 from orchestrator.cli.progress.display import Redrawn
 from orchestrator.core.store import Create
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.support.managers.api import ServedApi, web
 
 EVIL = "\x1b]0;owned\x07\x9b2J\u202egpj\r\x1b[8m"
 OUR_COLOURS = re.compile(r"\x1b\[[0-9;]*m")

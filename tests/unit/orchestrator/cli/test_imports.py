@@ -12,7 +12,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from tests import ROOT
-from tests.unit.orchestrator.cli.conftest import Script, Served
+from tests.support.cli.scripted import Script, Served
 
 LAZY = "import sys\nfrom orchestrator.cli.startup.imports import load_pending, make_lazy\nmake_lazy()\n"
 # The program ends with `os._exit`.

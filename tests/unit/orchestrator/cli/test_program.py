@@ -22,7 +22,7 @@ from orchestrator.cli import completion
 from orchestrator.cli import main as program
 from orchestrator.cli.startup.lazy import load
 from tests import ROOT
-from tests.unit.orchestrator.cli.conftest import Result, Script, Served
+from tests.support.cli.scripted import Result, Script, Served
 
 Run = Callable[..., Result]
 ENTRIES = [

@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.client import session
 from orchestrator.client.failover import Policy
-from tests.unit.orchestrator.cli.conftest import Result, Script
+from tests.support.cli.scripted import Result, Script
 
 Run = Callable[..., Result]
 ID = "sha256:" + "1" * 64

@@ -1,3 +1,5 @@
-"""The scripted servers of the CLI's tests."""
+"""The fixtures for a scripted manager and node daemon."""
 
-from tests.unit.orchestrator.cli.conftest import _no_surroundings, script, serve, swarmctl  # noqa: F401
+from tests.support.cli.scripted import no_surroundings, script, serve, swarmctl
+
+__all__ = ["no_surroundings", "script", "serve", "swarmctl"]

@@ -30,8 +30,8 @@ from orchestrator.client.caller import Caller
 from orchestrator.client.failover import Effects, Policy
 from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoint, Endpoints
-from tests.unit.orchestrator.cli.conftest import Result, Script, Served
-from tests.unit.orchestrator.core.identity.certificates import TestAuthority
+from tests.support.cli.scripted import Result, Script, Served
+from tests.support.managers.certificates import TestAuthority
 
 Serve = Callable[..., Served]
 

@@ -16,8 +16,8 @@ from swarm.v1 import node_pb2 as node
 
 from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoint, Endpoints, Target
-from tests.unit.orchestrator.cli.conftest import Script, Served
-from tests.unit.orchestrator.core.identity.certificates import TestAuthority
+from tests.support.cli.scripted import Script, Served
+from tests.support.managers.certificates import TestAuthority
 
 Serve = Callable[..., Served]
 

@@ -15,7 +15,7 @@ from orchestrator.console.inventory import read_files, read_stacks
 from orchestrator.console.pages.inventory import files_page, images_page, stacks_page, volumes_page
 from orchestrator.console.rights import ADMIN
 from orchestrator.core.store import Create
-from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
+from tests.support.managers.api import DIGEST, ServedApi, web
 from tests.unit.orchestrator.console.test_pages import words_in
 
 

@@ -7,7 +7,7 @@ from swarm.v1 import stacks_pb2 as stacks
 from orchestrator.console.pages.release import release_page
 from orchestrator.console.reading import read_release
 from orchestrator.core.store import Create
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.support.managers.api import ServedApi, web
 from tests.unit.orchestrator.console.test_pages import words_in
 
 

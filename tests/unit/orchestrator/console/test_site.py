@@ -22,7 +22,7 @@ from orchestrator.console.layout import SECTIONS
 from orchestrator.console.site import UserSite
 from orchestrator.core.store import Remove, kinds
 from tests.support.confirmations import fields_of, text
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.support.managers.api import ServedApi, web
 
 HOST = "127.0.0.1:8080"
 FRONT = "/place/"

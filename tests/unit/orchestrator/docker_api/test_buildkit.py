@@ -31,8 +31,8 @@ from orchestrator.docker_api.buildkit import endpoints, tunnels
 from orchestrator.docker_api.node import build
 from orchestrator.docker_api.remote import RemoteManagers
 from orchestrator.docker_api.router import DockerApi
-from tests.unit.orchestrator.docker_api.buildkit_client import Client, Files
-from tests.unit.orchestrator.docker_api.support import api_with, document
+from tests.support.docker_api.buildkit_client import Client, Files
+from tests.support.docker_api.calls import api_with, document
 
 IMAGE = "sha256:" + "a" * 64
 DOCKERFILE = b"FROM r.example/base\nRUN x\n"

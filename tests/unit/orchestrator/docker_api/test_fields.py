@@ -28,8 +28,8 @@ from agent.runtime.spec.document import specification
 from orchestrator.docker.containers import CONFIG, CONFIG_IF_SET, HOST_CONFIG, HOST_CONFIG_IF_SET
 from orchestrator.docker.table import FIELDS
 from orchestrator.docker_api.apis import api_of_node
-from tests.unit.agent.runtime.spec.test_document import HOST, ROOT, SETTINGS
-from tests.unit.orchestrator.docker_api.fields import (
+from tests.support.docker_api.calls import ask
+from tests.support.docker_api.fields import (
     BODIES,
     CONTAINER,
     SERVICE,
@@ -39,7 +39,7 @@ from tests.unit.orchestrator.docker_api.fields import (
     Refused,
     Warned,
 )
-from tests.unit.orchestrator.docker_api.support import ask
+from tests.unit.agent.runtime.spec.test_document import HOST, ROOT, SETTINGS
 
 FACTS = replace(HOST, cgroup_version_2=False)
 

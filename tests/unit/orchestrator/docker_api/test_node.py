@@ -21,7 +21,7 @@ from swarm.v1.build_cache_pb2 import BuildCacheRecord, BuildCacheRecords
 
 from orchestrator.docker_api.apis import api_of_node
 from orchestrator.docker_api.remote import RemoteManagers, acting
-from tests.unit.orchestrator.docker_api.support import Answer, ask, document
+from tests.support.docker_api.calls import Answer, ask, document
 
 IMAGE = node.ImageInfo(id="sha256:" + "e" * 64, names=["docker.io/library/alpine:latest"], created_at=timestamp(5))
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from swarm.basics.names import CONTROL_SOCKET
 
+from tests.support.managers.api import ServedApi
 from tests.support.waiting import until
-from tests.unit.orchestrator.api.support import ServedApi
 
 HASTY = """
 import asyncio

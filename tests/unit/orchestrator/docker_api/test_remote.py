@@ -14,7 +14,7 @@ from swarm.v1.node_pb2 import LocalState
 from orchestrator.client.aio import resumed
 from orchestrator.client.target import Endpoint
 from orchestrator.docker_api.remote import LocalDaemon, ManagersHere, RemoteManagers
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.support.managers.api import ServedApi, web
 
 
 @pytest.fixture

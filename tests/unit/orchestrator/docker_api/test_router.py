@@ -10,7 +10,7 @@ from swarm.http.messages import Document, HttpError
 
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import DockerApi, HttpRoutes, raw_stream, streamed
-from tests.unit.orchestrator.docker_api.support import api_with, ask, document
+from tests.support.docker_api.calls import api_with, ask, document
 
 routes = HttpRoutes()
 

@@ -29,8 +29,8 @@ from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import LocalDaemon, RemoteManagers
 from orchestrator.docker_api.router import DockerApi, HttpRoutes, raw_stream
 from orchestrator.docker_api.tls import DEFAULT_TIMES, CheckTimes, TlsListener
-from tests.unit.orchestrator.api.support import ServedApi
-from tests.unit.orchestrator.core.identity.certificates import TestAuthority
+from tests.support.managers.api import ServedApi
+from tests.support.managers.certificates import TestAuthority
 
 routes = HttpRoutes()
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.orchestrator.manager.processes import Host
+from tests.support.managers.processes import Host
 
 
 @pytest.fixture

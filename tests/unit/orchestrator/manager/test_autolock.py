@@ -24,8 +24,8 @@ from swarm.v1.control_pb2_grpc import ControlStub, ManagerLockStub
 from orchestrator.core.identity import unlock_key
 from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.options import ManagerPaths
+from tests.support.managers.processes import DEADLINE, MODULE, Host
 from tests.support.waiting import until
-from tests.unit.orchestrator.manager.processes import DEADLINE, MODULE, Host
 
 pytestmark = pytest.mark.slow
 

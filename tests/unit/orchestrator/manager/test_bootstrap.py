@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.manager.bootstrap import ClusterLost, commit_bootstrap, initialize, is_bootstrapping
 from orchestrator.manager.options import InitOptions, ManagerPaths
-from tests.unit.orchestrator.core.dispatcher.worlds import World
+from tests.support.managers.dispatcher_worlds import World
 
 
 def options(directory: Path, spec: Path | None = None) -> InitOptions:

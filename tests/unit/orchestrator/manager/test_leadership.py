@@ -12,8 +12,8 @@ from swarm.concurrency.supervision import Supervisor
 from orchestrator.manager.bootstrap import ClusterLost
 from orchestrator.manager.leadership import LeaderWork
 from tests.support.clock import ManualClock
+from tests.support.managers.dispatcher_worlds import World
 from tests.support.waiting import idle, until
-from tests.unit.orchestrator.core.dispatcher.worlds import World
 
 pytestmark = pytest.mark.virtual_time
 

@@ -19,10 +19,10 @@ from orchestrator.core.store import collector
 from orchestrator.manager.autolock import wait_until_unlocked
 from orchestrator.manager.options import parse
 from orchestrator.manager.process import Manager
+from tests.support.managers.processes import Host
 from tests.support.ports import free_port
 from tests.support.supervision import FaultySupervisor
 from tests.support.waiting import TIMEOUT, until
-from tests.unit.orchestrator.manager.processes import Host
 
 
 @pytest.mark.slow

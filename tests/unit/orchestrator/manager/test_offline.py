@@ -34,7 +34,7 @@ from orchestrator.manager.offline import (
     restore,
 )
 from orchestrator.manager.options import InitOptions, ManagerPaths, OfflineOptions
-from tests.unit.orchestrator.core.dispatcher.worlds import World
+from tests.support.managers.dispatcher_worlds import World
 
 NOW = 1_700_000_000.0
 EPOCH = 1_700_000_000

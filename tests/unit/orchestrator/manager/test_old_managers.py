@@ -14,7 +14,7 @@ from swarm.v1.store_pb2 import Command
 
 from orchestrator.core.store import Store
 from orchestrator.manager.old_managers import CHECK_INTERVAL, OldManagerRuns, OldManagers
-from tests.unit.orchestrator.manager.processes import Host
+from tests.support.managers.processes import Host
 
 
 class Others:

@@ -13,7 +13,7 @@ from orchestrator.core.identity.authority import RootAuthority, create_successor
 from orchestrator.core.raft.admission import supported_level
 from orchestrator.manager.bootstrap import read_bootstrap
 from orchestrator.manager.options import ManagerPaths
-from tests.unit.orchestrator.manager.processes import DEADLINE, Host
+from tests.support.managers.processes import DEADLINE, Host
 
 pytestmark = pytest.mark.slow
 

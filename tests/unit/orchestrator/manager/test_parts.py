@@ -25,7 +25,7 @@ from orchestrator.manager.backups import Backups
 from orchestrator.manager.keys import CertificateSource
 from orchestrator.manager.options import InitOptions, RunOptions, parse
 from orchestrator.manager.pidfile import locked
-from tests.unit.orchestrator.manager.processes import running
+from tests.support.managers.processes import running
 
 
 def test_a_renewed_certificate_is_used_at_once_and_a_missing_one_not_at_all(tmp_path: Path) -> None:

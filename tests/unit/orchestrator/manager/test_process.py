@@ -14,8 +14,8 @@ from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlStub
 
 from orchestrator.manager.__main__ import EXIT_DAMAGED
+from tests.support.managers.processes import DEADLINE, Host, running
 from tests.support.waiting import until
-from tests.unit.orchestrator.manager.processes import DEADLINE, Host, running
 
 pytestmark = pytest.mark.slow
 

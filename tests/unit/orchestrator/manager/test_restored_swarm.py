@@ -21,7 +21,7 @@ from orchestrator.features.findings.workloads.images import image_findings
 from orchestrator.features.https import orders
 from orchestrator.manager.offline import cut_changes
 from tests.support.clock import ManualClock
-from tests.unit.orchestrator.core.dispatcher.worlds import World
+from tests.support.managers.dispatcher_worlds import World
 from tests.unit.orchestrator.manager.test_offline import NOW, cut, manager
 
 UNUSED: Any = None

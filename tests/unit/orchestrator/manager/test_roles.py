@@ -5,7 +5,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.manager.roles import Blocked, HandOver, RemoveMember, WriteNode, next_step
-from tests.unit.orchestrator.core.dispatcher.worlds import World, node
+from tests.support.managers.dispatcher_worlds import World, node
 
 
 async def managers(count: int) -> World:

@@ -13,7 +13,7 @@ from orchestrator.core.store import Create, Snapshot, Store, Update, copy_of, pe
 from orchestrator.core.store.levels import SUPPORTED, NewerVersion
 from orchestrator.manager.__main__ import EXIT_TOO_OLD, exit_code
 from orchestrator.manager.upgrades import FeatureKeeper
-from tests.unit.orchestrator.core.dispatcher.worlds import World
+from tests.support.managers.dispatcher_worlds import World
 
 MEMBERS = tuple(Member(name, f"{name}:2378") for name in ("m1", "m2", "m3"))
 

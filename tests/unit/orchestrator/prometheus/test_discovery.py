@@ -8,7 +8,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create
 from orchestrator.prometheus import discovery
-from tests.unit.orchestrator.core.dispatcher.worlds import BACK, FRONT, World, node, revision, service, task
+from tests.support.managers.dispatcher_worlds import BACK, FRONT, World, node, revision, service, task
 
 
 def page(world: World, path: str, **query: str) -> dict[str, dict[str, str]]:

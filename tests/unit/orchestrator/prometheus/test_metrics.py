@@ -11,8 +11,8 @@ from orchestrator.core.identity.authority import RootAuthority
 from orchestrator.core.store import Change, Create, Remove, SetTaskStatus, Update, copy_of, kinds
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.metrics import manager_page
+from tests.support.managers.dispatcher_worlds import BACK, World, node, service, task
 from tests.support.metrics import check_format, samples
-from tests.unit.orchestrator.core.dispatcher.worlds import BACK, World, node, service, task
 
 
 async def cluster(nodes: int) -> World:

@@ -11,7 +11,7 @@ from swarm.identity.peers import Role, TlsFiles
 
 from orchestrator.servers.hosts import require_node
 from orchestrator.servers.remote import ScriptResult
-from tests.unit.orchestrator.core.identity.certificates import MANAGER, WORKER, TestAuthority
+from tests.support.managers.certificates import MANAGER, WORKER, TestAuthority
 
 
 def test_only_the_holder_of_the_key_passes(tmp_path: Path) -> None:

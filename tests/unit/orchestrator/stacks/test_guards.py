@@ -25,8 +25,8 @@ from orchestrator.features.delivery.releases.options import ReleaseOptions
 from orchestrator.features.delivery.releases.progression import advance
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
-from tests.simulation.control_plane.world import World
 from tests.support.https.secrets import USERS
+from tests.support.simulations.control_plane.world import World
 from tests.unit.orchestrator.stacks.compose.test_converting import stack
 from tests.unit.orchestrator.stacks.test_plan import Swarm
 

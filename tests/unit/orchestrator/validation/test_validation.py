@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2
 
 from orchestrator.validation.clusters import check_cluster_spec, check_node_spec
 from orchestrator.validation.networks import check_network_spec
-from tests.unit.orchestrator.api.support import web
+from tests.support.managers.api import web
 
 HEX = "0123456789abcdef" * 4
 

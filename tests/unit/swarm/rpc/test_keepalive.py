@@ -10,7 +10,7 @@ from swarm.rpc.servers import RpcServer
 from swarm.v1.control_pb2 import GetInfoRequest
 from swarm.v1.control_pb2_grpc import ControlStub, add_ControlServicer_to_server
 
-from tests.unit.orchestrator.core.identity.certificates import TestAuthority
+from tests.support.managers.certificates import TestAuthority
 from tests.unit.swarm.rpc.test_servers import _Control
 
 

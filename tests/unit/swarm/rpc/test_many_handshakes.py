@@ -18,7 +18,7 @@ import pytest
 from swarm.identity.peers import TlsMaterial
 from swarm.rpc.servers import RpcServer
 
-from tests.unit.orchestrator.core.identity.certificates import TestAuthority
+from tests.support.managers.certificates import TestAuthority
 
 pytestmark = pytest.mark.slow
 

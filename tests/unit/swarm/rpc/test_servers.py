@@ -38,7 +38,7 @@ from swarm.v1.enrolment_pb2_grpc import (
     add_EnrolmentServicer_to_server,
 )
 
-from tests.unit.orchestrator.core.identity.certificates import WORKER, TestAuthority
+from tests.support.managers.certificates import WORKER, TestAuthority
 
 CALL_TIMEOUT = 20.0
 

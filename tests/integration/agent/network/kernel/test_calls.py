@@ -13,7 +13,7 @@ from agent.network.kernel.conntrack import Backend
 from agent.network.kernel.nft import Nft
 from agent.network.kernel.ruleset import replacement
 from agent.network.wiring import wire
-from tests.unit.agent.network.cluster import BACKEND, attachment, overlay, realised, view
+from tests.support.agents.network_views import BACKEND, attachment, overlay, realised, view
 
 pytestmark = pytest.mark.root
 

@@ -39,8 +39,8 @@ from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.rounds import copy_round
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.replication.transfer import CopyTarget, Steps, send
+from tests.support.managers.certificates import WORKER, TestAuthority
 from tests.support.waiting import idle
-from tests.unit.orchestrator.core.identity.certificates import WORKER, TestAuthority
 
 AUTHORITY = TestAuthority()
 LONG_AGO, NOW = 1_000_000.0, 2_000_000.0

@@ -25,7 +25,7 @@ from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.replication.sets import SetRound, VolumeInSet
 from agent.volumes.replication.transfer import CopyTarget
 from tests.integration.agent.volumes.replication.test_copies import AUTHORITY
-from tests.unit.orchestrator.core.identity.certificates import WORKER
+from tests.support.managers.certificates import WORKER
 
 pytestmark = pytest.mark.slow
 NAMES = ("files", "rows")

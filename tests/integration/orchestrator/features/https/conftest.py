@@ -8,10 +8,10 @@ from swarm.v1.acme_pb2 import AcmeJob
 
 from orchestrator.features.https import internal_ca
 from orchestrator.features.https.client import checks, lookups
-from tests.integration.orchestrator.features.https.support import Handler, Stub
+from tests.support.https.keeper import Sites
 from tests.support.https.pebble import running_pebble
-from tests.unit.orchestrator.api.support import Api
-from tests.unit.orchestrator.features.https.support import Sites
+from tests.support.https.stub_server import Handler, Stub
+from tests.support.managers.api import Api
 
 
 @pytest.fixture(scope="package")

@@ -15,9 +15,9 @@ from swarm.v1.routes_pb2 import AcmeSpec
 from orchestrator.features.https import internal_ca, orders
 from orchestrator.features.https.client import authority, checks, dns_provider
 from orchestrator.features.https.keeper import run_client
-from tests.integration.orchestrator.features.https.support import RENEW, TOKEN, Stub, problem_of
+from tests.support.https.keeper import Sites, shake_hands
+from tests.support.https.stub_server import RENEW, TOKEN, Stub, problem_of
 from tests.support.waiting import until
-from tests.unit.orchestrator.features.https.support import Sites, shake_hands
 
 pytestmark = pytest.mark.slow
 

@@ -13,11 +13,11 @@ from orchestrator.features.https import orders
 from orchestrator.features.https.client import dns_provider
 from orchestrator.features.https.client.jobs import run_acme_job
 from orchestrator.features.https.issuers import LETS_ENCRYPT
-from tests.integration.agent.proxy.support import balancer_before, running_node, service, snapshot
-from tests.integration.orchestrator.features.https.support import TOKEN, Stub, problem_of
 from tests.support.https.balancer import FLEXIBLE, FULL, STRICT
 from tests.support.https.name_servers import Zone, running_zone
 from tests.support.https.pebble import running_pebble
+from tests.support.https.proxy_node import balancer_before, running_node, service, snapshot
+from tests.support.https.stub_server import TOKEN, Stub, problem_of
 
 pytestmark = pytest.mark.slow
 SHOP = "shop.example.com"

@@ -25,10 +25,10 @@ from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.features.findings import Observed
 from orchestrator.features.findings.routes.proxies import dns_record_findings
 from orchestrator.features.https.records import RESULTS_TO_DECIDE, RecordKeeper
+from tests.support.https.keeper import Sites
+from tests.support.managers.api import Api
 from tests.support.ports import free_port
 from tests.support.waiting import eventually, until
-from tests.unit.orchestrator.api.support import Api
-from tests.unit.orchestrator.features.https.support import Sites
 
 pytestmark = pytest.mark.slow
 SCHEMA = Path("/usr/share/pdns-backend-sqlite3/schema/schema.sqlite3.sql")

@@ -13,7 +13,7 @@ from swarm.v1.acme_pb2 import AcmeJob
 from orchestrator.core.identity.authority import key_pem
 from orchestrator.features.https.client import authority
 from orchestrator.features.https.keeper import run_client
-from tests.integration.orchestrator.features.https.support import Handler, Stub, problem_of
+from tests.support.https.stub_server import Handler, Stub, problem_of
 
 pytestmark = pytest.mark.slow
 NEW_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"

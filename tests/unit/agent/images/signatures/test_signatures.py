@@ -15,7 +15,7 @@ from swarm.v1.trust_pb2 import TrustRules, TrustRuleSpec, Verification
 from agent.images.signatures.checking import check
 from agent.images.signatures.finding import find_signatures
 from agent.images.signatures.verifier import Verifier
-from tests.unit.agent.images.signatures.signing import ISSUER, Key, Sigstore, compact, text
+from tests.support.images.signing import ISSUER, Key, Sigstore, compact, text
 
 DIGEST, OTHER = (f"sha256:{digit * 64}" for digit in "ab")
 JOB = "https://forge.test/acme/shop@refs/tags/v1"

@@ -15,8 +15,8 @@ from swarm.identity.peers import TlsFiles
 from agent.host import mounting
 from agent.images.reference import Reference
 from agent.images.storage.buildah import Buildah
+from tests.support.agents.fakes import ONE_PERCENT_FREE
 from tests.support.waiting import until
-from tests.unit.agent.fakes import ONE_PERCENT_FREE
 
 DEFAULT = Reference("registry.test", "web", "1", "")
 

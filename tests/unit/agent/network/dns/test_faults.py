@@ -18,8 +18,8 @@ from agent.network.dns.protocol import VERSION
 from agent.network.dns.server import Resolver
 from agent.network.plane import LinuxDataPlane
 from agent.network.wiring import wire
+from tests.support.agents.network_views import BACKEND, CLOSED, INGRESS, attachment, overlay, realised, view
 from tests.support.waiting import idle
-from tests.unit.agent.network.cluster import BACKEND, CLOSED, INGRESS, attachment, overlay, realised, view
 
 
 def refusing(number: int) -> Any:

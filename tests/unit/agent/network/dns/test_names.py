@@ -22,7 +22,7 @@ from agent.network.dns.responses import (
     lookup_address,
 )
 from agent.network.dns.upstream import is_asked_from_host, parse_servers
-from tests.unit.agent.network.cluster import BACKEND, CLOSED, INGRESS, endpoint, overlay, service, view
+from tests.support.agents.network_views import BACKEND, CLOSED, INGRESS, endpoint, overlay, service, view
 
 
 def _networks() -> list[NetworkNames]:

@@ -14,7 +14,7 @@ from dnslib import QTYPE, RCODE, RR, DNSRecord
 from agent.network.dns import server as module
 from agent.network.dns import upstream as resolver_upstream
 from agent.network.dns.protocol import encoded
-from tests.unit.agent.network.running_resolver import TEST_TIMEOUT, LocalContainer, LocalResolver
+from tests.support.agents.running_resolver import TEST_TIMEOUT, LocalContainer, LocalResolver
 
 NAMES = {name: ["10.0.16.2"] for name in ("web", "tasks.web", "corp.test")}
 NETWORK = {"name": "backend", "subnet": "10.0.16.0/20", "names": NAMES, "reverse": {}}

@@ -17,9 +17,9 @@ from agent.network.firewall import firewalld, host, keeper
 from agent.network.firewall.addresses import Addresses
 from agent.network.firewall.keeper import Firewall, Members
 from agent.network.layout import UNTRACKED_TABLE
-from tests.simulation.network.kernel import after_commands
+from tests.support.agents.rulesets import docker
+from tests.support.simulations.network.kernel import after_commands
 from tests.support.waiting import until
-from tests.unit.agent.network.firewall.rulesets import docker
 
 ON = FirewallSettings(enabled=True, allow_from=["198.51.100.0/24", "198.51.100.7/32"], data_path_port=7789)
 MEMBERS = Members("192.0.2.1", Addresses.of("192.0.2.2"), is_manager=True, complete=True)

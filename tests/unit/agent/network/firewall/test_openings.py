@@ -7,7 +7,7 @@ from agent.network.firewall import openings
 from agent.network.firewall.addresses import Addresses
 from agent.network.firewall.table import Access
 from agent.network.ipv6.listeners import PortListener
-from tests.unit.agent.network.firewall.rulesets import DROPS_INPUT, KNOWN, OURS, firewalld, table, ufw
+from tests.support.agents.rulesets import DROPS_INPUT, KNOWN, OURS, firewalld, table, ufw
 
 PACKETS = openings.needed(Access("192.0.2.1", Addresses.of()), ["eth0"])
 ACCEPTS_INPUT = DROPS_INPUT.replace("drop", "accept")

@@ -9,7 +9,7 @@ from swarm.host.firewalls import base_chains
 from agent.network.firewall.addresses import Addresses
 from agent.network.firewall.problems import blocked, dropped_early
 from agent.network.firewall.table import Access
-from tests.unit.agent.network.firewall.rulesets import DROPS_FORWARD, OURS, docker, firewalld, plain, table, ufw
+from tests.support.agents.rulesets import DROPS_FORWARD, OURS, docker, firewalld, plain, table, ufw
 
 WORKER = Access("192.0.2.1", Addresses.of("192.0.2.2", "192.0.2.3"))
 OUTSIDE, PUBLISHED = "connections from containers to the outside", "published ports"

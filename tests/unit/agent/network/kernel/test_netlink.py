@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.kernel.netlink import NLA_F_NESTED, attributes, nested, text, u32
 from agent.network.wiring import wire
-from tests.unit.agent.network.cluster import BACKEND, overlay, realised, view
+from tests.support.agents.network_views import BACKEND, overlay, realised, view
 
 
 def test_attributes_are_padded_and_found_again() -> None:

@@ -25,8 +25,8 @@ from agent.volumes.replication.generations import activate
 from agent.volumes.replication.pacing import ScanPace
 from agent.volumes.replication.primary import CHECK_INTERVAL, PrimaryVolumes
 from agent.volumes.store import SwarmHooks, VolumeStore
+from tests.support.agents.fakes import FakeRuntime
 from tests.support.waiting import until
-from tests.unit.agent.fakes import FakeRuntime
 from tests.unit.agent.volumes.replication.test_generations import COPIED_AT, Node, volume
 
 

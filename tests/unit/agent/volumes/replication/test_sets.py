@@ -17,7 +17,7 @@ from agent.volumes.replication import rounds, sets
 from agent.volumes.replication.primary import MAX_HOLD_BACK, PrimaryVolumes
 from agent.volumes.replication.room import RoomReporter
 from agent.volumes.store import SwarmHooks, VolumeStore
-from tests.unit.agent.fakes import FakeRuntime
+from tests.support.agents.fakes import FakeRuntime
 
 pytestmark = pytest.mark.virtual_time
 BOTH = ["files", "rows"]

@@ -28,8 +28,8 @@ from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlS
 from orchestrator.api.forwarding.channels import CLOSING_GRACE, PeerChannels
 from orchestrator.api.forwarding.forwarder import Forwarder, ServedBy
 from orchestrator.core.consensus import ConsensusStatus, Leadership, Member, MemberStatus
-from tests.unit.orchestrator.api.support import as_new_field
-from tests.unit.orchestrator.core.identity.certificates import TestAuthority
+from tests.support.managers.api import as_new_field
+from tests.support.managers.certificates import TestAuthority
 
 TIMEOUT = 30.0
 SEARCH = 2.0  # seconds to find a leader, in tests of calls that last longer than that

@@ -32,8 +32,8 @@ from orchestrator.core.images import catalog
 from orchestrator.core.images.publishing import base_digests
 from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.stacks.plan import BUILT, merged
-from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
-from tests.unit.orchestrator.core.images.swarm import image_id, ready_node
+from tests.support.images.holders import image_id, ready_node
+from tests.support.managers.api import DIGEST, ServedApi, web
 
 ONE, TWO, ARM = map(image_id, ("one", "two", "arm"))
 

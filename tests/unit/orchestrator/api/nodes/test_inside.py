@@ -19,9 +19,9 @@ from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.api.nodes.inside import InsideService, running_task
 from orchestrator.core.store import Create, Snapshot
+from tests.support.managers.api import Api, web
 from tests.support.members import with_rights
 from tests.support.waiting import idle
-from tests.unit.orchestrator.api.support import Api, web
 
 
 def test_a_service_means_a_task_that_serves_on_a_node_that_is_up() -> None:

@@ -22,7 +22,7 @@ from swarm.v1.node_pb2_grpc import BuildHostStub, ImagesServicer, add_ImagesServ
 from orchestrator.api.nodes.image_hosts import build_host
 from orchestrator.api.nodes.proxy import NodeCalls
 from orchestrator.core.store import Create, Snapshot
-from tests.unit.orchestrator.api.support import Api
+from tests.support.managers.api import Api
 
 ACTIVE, DRAIN = types_pb2.AVAILABILITY_ACTIVE, types_pb2.AVAILABILITY_DRAIN
 

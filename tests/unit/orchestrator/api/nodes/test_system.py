@@ -29,8 +29,8 @@ from orchestrator.cli.commands.system import disk
 from orchestrator.cli.formatting import output
 from orchestrator.client.image_users import ImageUsers, Use
 from orchestrator.core.store import Create
-from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
-from tests.unit.orchestrator.api.support import ServedApi
+from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
+from tests.support.managers.api import ServedApi
 
 SHUTDOWN = types.TASK_STATE_SHUTDOWN
 

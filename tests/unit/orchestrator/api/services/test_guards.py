@@ -19,9 +19,9 @@ from swarm.v1.routes_pb2 import Route
 from orchestrator.core.controllers.reaper import reap_service
 from orchestrator.core.queries.clone_guards import spec_with_served_routes
 from orchestrator.core.store import Update, copy_of, kinds
+from tests.support.docker_api.calls import SwarmClient
 from tests.support.https.secrets import USERS
 from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
-from tests.unit.orchestrator.docker_api.support import SwarmClient
 
 ADMIN = "a.test/admin,allow=192.0.2.1"
 CLOSED = "a.test/admin,port=9,allow=192.0.2.1,maintenance=true"

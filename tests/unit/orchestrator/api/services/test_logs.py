@@ -20,8 +20,8 @@ from swarm.v1.node_pb2_grpc import NodeAgentServicer, add_NodeAgentServicer_to_s
 
 from orchestrator.api.services.logs import Limits, LogStream
 from orchestrator.core.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
+from tests.support.managers.api import Api, web
 from tests.support.waiting import idle, until
-from tests.unit.orchestrator.api.support import Api, web
 
 TIMEOUT = 60.0
 RUNNING = types_pb2.TASK_STATE_RUNNING

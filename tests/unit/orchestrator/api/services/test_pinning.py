@@ -8,7 +8,7 @@ from swarm.v1.control_pb2 import CheckImagesRequest, CreateServiceRequest, Updat
 from swarm.v1.node_pb2 import ResolveImageResponse
 
 from orchestrator.core.store import Update, copy_of
-from tests.unit.orchestrator.api.support import CONTEXT, DIGEST, Api, web
+from tests.support.managers.api import CONTEXT, DIGEST, Api, web
 
 OTHER = f"sha256:{'b' * 64}"
 

@@ -4,7 +4,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.services.port_conflicts import notices
 from orchestrator.core.store import Update, copy_of
-from tests.unit.orchestrator.api.support import Api
+from tests.support.managers.api import Api
 
 
 async def test_a_notice_lasts_as_long_as_the_node_reports_the_conflict() -> None:

@@ -22,9 +22,9 @@ from orchestrator.core.services.changes import create_service
 from orchestrator.core.services.rollbacks import restored_spec
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.features.findings.routes.proxies import proxy_findings
+from tests.support.docker_api.calls import SwarmClient
 from tests.support.https.secrets import USERS, certificate_pem
-from tests.unit.orchestrator.api.support import ServedApi, as_new_field, web
-from tests.unit.orchestrator.docker_api.support import SwarmClient
+from tests.support.managers.api import ServedApi, as_new_field, web
 
 EXPOSED = {"web": ["8080/tcp", "53/udp"], "next": ["3000"], "none": [], "two": ["80/tcp", "443/tcp"]}
 

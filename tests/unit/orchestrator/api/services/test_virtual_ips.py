@@ -6,7 +6,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.services.changes import create_service
 from orchestrator.core.store import Create
-from tests.simulation.control_plane.world import World, service_spec
+from tests.support.simulations.control_plane.world import World, service_spec
 
 
 def asking(address: str, network: str = "back") -> types.ServiceSpec:

@@ -11,7 +11,7 @@ from swarm.v1.builds_pb2 import BuildOutput
 from swarm.v1.image_uploads_pb2 import ImageHost, ListImageHostsResponse
 
 from orchestrator.cli.builds.platforms import choose_parts
-from tests.unit.orchestrator.cli.conftest import Result, Script
+from tests.support.cli.scripted import Result, Script
 
 
 def host(architecture: str, node_id: str, *, needed: bool = True) -> ImageHost:

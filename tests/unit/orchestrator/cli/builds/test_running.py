@@ -29,7 +29,7 @@ from agent.images.build.client import BuildClient
 from agent.images.build.transfer.kept import KeptContexts
 from agent.images.build.transfer.listing import Limits
 from agent.services.builds import Builds
-from tests.unit.orchestrator.cli.conftest import Result, Script
+from tests.support.cli.scripted import Result, Script
 
 Run = Callable[..., Result]
 RESULT = BuildOutput(result=BuildResult(image_id="sha256:abc"))

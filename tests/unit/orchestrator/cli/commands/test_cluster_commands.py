@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands import nodes
 from orchestrator.cli.commands.swarm import ca
-from tests.unit.orchestrator.cli.conftest import Result, Script, VirtualTime
+from tests.support.cli.scripted import Result, Script, VirtualTime
 
 Run = Callable[..., Result]
 

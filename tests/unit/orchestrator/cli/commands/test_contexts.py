@@ -8,7 +8,7 @@ import pytest
 from orchestrator.cli import main
 from orchestrator.client import ssh
 from orchestrator.client.target import Target
-from tests.unit.orchestrator.cli.conftest import Result
+from tests.support.cli.scripted import Result
 
 Run = Callable[[str], Result]
 

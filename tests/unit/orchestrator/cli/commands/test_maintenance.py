@@ -16,7 +16,7 @@ from orchestrator.client.target import Target
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.servers.maintenance import replacement, waiting
 from orchestrator.servers.upgrade import host, rollout
-from tests.unit.orchestrator.api.support import ServedApi
+from tests.support.managers.api import ServedApi
 from tests.unit.orchestrator.api.test_findings import GIB, worker
 from tests.unit.orchestrator.cli.commands.system.test_status import Run, managers, run, uploads
 

@@ -11,7 +11,7 @@ from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 from orchestrator.core.identity.monitoring import task_token
 from orchestrator.core.store import kinds
 from tests import ROOT
-from tests.unit.orchestrator.api.support import ServedApi
+from tests.support.managers.api import ServedApi
 from tests.unit.orchestrator.cli.commands.stack.test_releases import SilentAgent, Swarm
 
 OF_LEVEL_10 = (

@@ -14,9 +14,9 @@ from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
 
 from orchestrator.core.store import kinds
 from orchestrator.features.findings.workloads.trust import trust_findings
+from tests.support.images.signing import Key
+from tests.support.managers.api import web
 from tests.support.waiting import eventually
-from tests.unit.agent.images.signatures.signing import Key
-from tests.unit.orchestrator.api.support import web
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SilentAgent, Swarm, swarm
 
 __all__ = ["swarm"]

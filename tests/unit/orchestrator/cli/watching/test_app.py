@@ -17,7 +17,7 @@ from orchestrator.cli.watching.source import SwarmReader
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.core.store import Create
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.support.managers.api import ServedApi, web
 
 pytestmark = pytest.mark.slow
 

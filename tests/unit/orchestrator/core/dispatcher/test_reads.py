@@ -24,9 +24,9 @@ from orchestrator.api.nodes.reads import AgentReader
 from orchestrator.core.dispatcher.reads import local, service
 from orchestrator.core.store import Update, copy_of
 from orchestrator.core.store.tables import node_name
+from tests.support.managers.dispatcher_worlds import World
+from tests.support.managers.dispatchers import Swarm, swarm_of
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.dispatcher.managers import Swarm, swarm_of
-from tests.unit.orchestrator.core.dispatcher.worlds import World
 
 pytestmark = pytest.mark.slow
 

@@ -21,9 +21,9 @@ from orchestrator.core.dispatcher.leader.watermark import SILENT_TICKS, Acknowle
 from orchestrator.core.dispatcher.session_service import NodeRates
 from orchestrator.core.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
 from orchestrator.core.store.tables import NodeTable
+from tests.support.managers.dispatcher_worlds import BACK, World, node, task
+from tests.support.managers.dispatchers import Agent, Swarm, swarm_of
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.dispatcher.managers import Agent, Swarm, swarm_of
-from tests.unit.orchestrator.core.dispatcher.worlds import BACK, World, node, task
 
 TASK = dispatcher.ASSIGNED_KIND_TASK
 

@@ -16,8 +16,8 @@ from orchestrator.core.identity.certificates import (
 from orchestrator.core.store import Create, Store, Transactions
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
+from tests.support.managers.certificates import TestAuthority
 from tests.support.waiting import idle
-from tests.unit.orchestrator.core.identity.certificates import TestAuthority
 
 YEAR = 365 * 86400.0
 

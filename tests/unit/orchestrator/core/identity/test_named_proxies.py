@@ -14,7 +14,7 @@ from orchestrator.core.identity.membership import bootstrap_objects, join_change
 from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.findings.routes.proxies import proxy_findings
-from tests.unit.orchestrator.api.support import CONTEXT, Api, web
+from tests.support.managers.api import CONTEXT, Api, web
 from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import complete
 
 EDGE = "node.hostname==edge"

@@ -15,7 +15,7 @@ from swarm.identity.peers import Role, authorities, peer_from_auth_context, peer
 from swarm.rpc.channels import open_channel
 
 from orchestrator.core.identity.authority import CA_VALIDITY, RootAuthority, Subject
-from tests.unit.orchestrator.core.identity.certificates import TestAuthority
+from tests.support.managers.certificates import TestAuthority
 
 NOW = 1_780_000_000.0
 KEY = ec.generate_private_key(ec.SECP256R1())

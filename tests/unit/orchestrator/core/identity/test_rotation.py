@@ -31,8 +31,8 @@ from orchestrator.core.identity.membership import bootstrap_objects, new_node
 from orchestrator.core.identity.rotation import check_may_rotate, is_rotating, progress, step
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from tests.support.clock import ManualClock
+from tests.support.managers.api import Api
 from tests.support.waiting import until
-from tests.unit.orchestrator.api.support import Api
 
 NOW = time.time()
 DAY = 86400.0

@@ -14,7 +14,7 @@ from orchestrator.core.images.holders import FETCH_TIMEOUT, REMOVAL_DELAY, SETTL
 from orchestrator.core.store import Remove, Update, copy_of, kinds
 from orchestrator.features.findings.cluster.limits import NEAR_LIMIT_SHARE
 from orchestrator.features.findings.workloads.images import image_findings
-from tests.unit.orchestrator.core.images.swarm import Swarm, image_id, variant
+from tests.support.images.holders import Swarm, image_id, variant
 
 
 def deployed(*nodes: str) -> tuple[Swarm, str]:

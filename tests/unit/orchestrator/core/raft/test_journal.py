@@ -14,7 +14,7 @@ from orchestrator.core.raft import membership, records
 from orchestrator.core.raft.disk import DiskFull, LocalDirectory
 from orchestrator.core.raft.journal import Journal
 from orchestrator.core.raft.replay import JournalDamaged
-from tests.simulation.raft.virtual_disk import Crashed, VirtualDirectory
+from tests.support.simulations.raft.virtual_disk import Crashed, VirtualDirectory
 
 INITIAL = membership.initial_configuration([Member("a", "a:1")])
 

@@ -10,8 +10,8 @@ from swarm.concurrency.cancellation import cancel_and_wait
 
 from orchestrator.manager.joining import Joining
 from tests.support.ports import free_port
+from tests.support.raft.members import Lab, Manager
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.raft.conftest import Lab, Manager
 
 pytestmark = pytest.mark.slow
 

@@ -28,8 +28,8 @@ from orchestrator.core.consensus import Leadership
 from orchestrator.core.raft.admission import leave_cluster
 from orchestrator.core.raft.config import MAX_COMMAND_BYTES, CompactionPolicy
 from orchestrator.core.raft.disk import DiskFull
+from tests.support.raft.members import Lab, Manager
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.raft.conftest import Lab, Manager
 
 pytestmark = pytest.mark.slow
 

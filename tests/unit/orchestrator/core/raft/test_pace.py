@@ -9,9 +9,9 @@ import pytest
 from orchestrator.core.consensus import Member
 from orchestrator.core.raft import membership, replication
 from orchestrator.core.raft.snapshots import SnapshotStore
-from tests.simulation.raft.virtual_disk import VirtualDirectory
+from tests.support.raft.members import Lab
+from tests.support.simulations.raft.virtual_disk import VirtualDirectory
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.raft.conftest import Lab
 
 INITIAL = membership.initial_configuration([Member("a", "a:1")])
 

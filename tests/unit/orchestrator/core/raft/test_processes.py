@@ -17,8 +17,8 @@ from swarm.identity.peers import TlsFiles
 from tests.support.json_lines import LineProcess, ProcessEnded
 from tests.support.linearizability import Operation, violations
 from tests.support.ports import free_port
+from tests.support.raft.members import Lab
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.raft.conftest import Lab
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,7 @@ class Process(LineProcess):
 
     def __init__(self, directory: Path, name: str, founders: dict[str, str]) -> None:
         words = (str(directory), name, json.dumps(founders))
-        super().__init__("tests.simulation.raft.member", name, *words, errors=directory / f"{name}.log")
+        super().__init__("tests.support.simulations.raft.member", name, *words, errors=directory / f"{name}.log")
 
     async def ask(self, kind: str, key: str, value: str | None, timeout: float) -> dict[str, Any]:
         request = {"kind": kind, "key": key, "value": value, "timeout": timeout}

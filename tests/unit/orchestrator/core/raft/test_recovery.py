@@ -8,8 +8,8 @@ from swarm.basics.errors import AlreadyExists, FailedPrecondition, InvalidArgume
 from orchestrator.core.consensus import Member
 from orchestrator.core.raft import recovery
 from orchestrator.core.raft.config import CompactionPolicy
+from tests.support.raft.members import Lab, Manager
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.raft.conftest import Lab, Manager
 
 
 async def filled(lab: Lab, count: int) -> list[bytes]:

@@ -19,8 +19,8 @@ from orchestrator.core.raft.journal import Journal
 from orchestrator.core.raft.links import Links
 from orchestrator.core.raft.replay import JournalDamaged
 from orchestrator.core.raft.snapshots import SnapshotStore
-from tests.simulation.raft.virtual_disk import VirtualDirectory
-from tests.unit.orchestrator.core.raft.conftest import Log
+from tests.support.raft.members import Log
+from tests.support.simulations.raft.virtual_disk import VirtualDirectory
 
 ME = Member("a", "a:1")
 THREE = membership.initial_configuration([Member(name, f"{name}:1") for name in "abc"])

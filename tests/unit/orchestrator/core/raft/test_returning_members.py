@@ -1,6 +1,6 @@
 """Members that were removed, lost their files as the agent deletes them, and return under the same id.
 
-`tests.simulation.raft.rounds` draws such histories; here they happen over gRPC and TLS, with real files.
+`tests.support.simulations.raft.rounds` draws such histories; here they happen over gRPC and TLS, with real files.
 """
 
 import asyncio
@@ -12,8 +12,8 @@ import pytest
 from swarm.basics.errors import FailedPrecondition
 
 from orchestrator.core.raft.admission import join_cluster
+from tests.support.raft.members import Lab, Manager
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.raft.conftest import Lab, Manager
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from orchestrator.core.raft import membership
 from orchestrator.core.raft.journal import Journal
 from orchestrator.core.raft.sealing import KEY_BYTES, Sealed, Sealer, sealer_from
 from orchestrator.core.raft.snapshots import SnapshotDamaged, SnapshotStore
-from tests.simulation.raft.virtual_disk import VirtualDirectory
+from tests.support.simulations.raft.virtual_disk import VirtualDirectory
 
 INITIAL = membership.initial_configuration([Member("a", "a:1")])
 SECRET = b"\0a secret that nobody may read"

@@ -19,7 +19,7 @@ from pysyncobj.journal import FIRST_RECORD_OFFSET, FileJournal
 from pysyncobj.node import Node
 from pysyncobj.tcp_connection import TcpConnection
 
-from tests.unit.orchestrator.core.raft.stock import LEADER, Answers, StockCluster, trio
+from tests.support.raft.stock import LEADER, Answers, StockCluster, trio
 
 
 def put(cluster: StockCluster, name: str, key: Any, value: Any) -> Answers:

@@ -9,8 +9,8 @@ import pytest
 from orchestrator.core.raft.configurations import Configurations
 from orchestrator.core.raft.engine import MemberNode
 from orchestrator.core.raft.mailbox import Mailbox
+from tests.support.raft.members import Lab
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.raft.conftest import Lab
 
 
 async def test_a_response_arrives_after_a_callback_that_failed() -> None:

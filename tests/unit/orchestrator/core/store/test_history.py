@@ -8,7 +8,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.store import Create, Remove, SetTaskStatus, Store, Transactions, Update, copy_of, history, kinds
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
-from tests.unit.orchestrator.core.store.build import network, node, service, task
+from tests.support.managers.stored_objects import network, node, service, task
 
 
 class Bench:

@@ -7,8 +7,8 @@ from swarm.concurrency.cancellation import cancel_and_wait
 
 from orchestrator.core.store import Create, Remove, kinds
 from orchestrator.core.store.rounds import Rounds
+from tests.support.managers.dispatcher_worlds import World, service
 from tests.support.waiting import idle
-from tests.unit.orchestrator.core.dispatcher.worlds import World, service
 
 
 @pytest.mark.virtual_time

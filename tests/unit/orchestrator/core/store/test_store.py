@@ -37,8 +37,8 @@ from orchestrator.core.store import (
 )
 from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
+from tests.support.managers.stored_objects import network, node, service, task
 from tests.support.waiting import idle
-from tests.unit.orchestrator.core.store.build import network, node, service, task
 
 
 class Bench:

@@ -20,8 +20,8 @@ from orchestrator.console.usage import read_history
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.core.teams.sight import is_hidden_from
 from orchestrator.features.delivery.releases.progression import advance
+from tests.support.managers.api import DIGEST, ServedApi
 from tests.support.members import served_to_members, with_rights
-from tests.unit.orchestrator.api.support import DIGEST, ServedApi
 from tests.unit.orchestrator.stacks.compose.test_autoscaling import manifests
 
 pytestmark = pytest.mark.slow

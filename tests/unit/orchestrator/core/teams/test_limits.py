@@ -19,7 +19,7 @@ from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from orchestrator.core.store.snapshot import apply_changes
 from orchestrator.core.teams.builds import admitted_request
 from orchestrator.features.findings.workloads.team_limits import team_limit_findings
-from tests.unit.orchestrator.api.support import web
+from tests.support.managers.api import web
 
 ROLES = {"m1": types.NODE_ROLE_MANAGER, "w1": types.NODE_ROLE_WORKER}
 

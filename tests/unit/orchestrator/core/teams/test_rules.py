@@ -22,8 +22,8 @@ from orchestrator.core.teams.admission import check_opening, check_spec
 from orchestrator.core.teams.builds import admitted_request
 from orchestrator.core.teams.images import image_rights
 from orchestrator.core.teams.settings import check_settings, listed_fields
-from tests.unit.orchestrator.api.support import Api, web
-from tests.unit.rights.world import types_within
+from tests.support.managers.api import Api, web
+from tests.support.managers.marked_world import types_within
 
 SHOP = TeamSpec(
     name="shop", repositories=["ghcr.io/acme/shop"], allowed=["image=ghcr.io/acme/base"], networks=["default"]

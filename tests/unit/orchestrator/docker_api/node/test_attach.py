@@ -14,7 +14,7 @@ from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker_api.node.attach import routes
 from orchestrator.docker_api.node.monitor import Attachment
-from tests.unit.orchestrator.docker_api.support import api_with, document
+from tests.support.docker_api.calls import api_with, document
 
 
 class Client:

@@ -14,11 +14,11 @@ from agent.node.membership import Membership
 from orchestrator.client.target import THIS_HOST, Endpoint
 from orchestrator.docker_api.apis import api_of_node
 from orchestrator.docker_api.remote import LocalDaemon, ManagersHere, Service
+from tests.support.agents.standalone import Images, Networks, Runtime
+from tests.support.docker_api.calls import ask, document
+from tests.support.managers.api import ServedApi
 from tests.support.waiting import until
-from tests.unit.agent.standalone.support import Images, Networks, Runtime
 from tests.unit.agent.test_daemon import daemon_of
-from tests.unit.orchestrator.api.support import ServedApi
-from tests.unit.orchestrator.docker_api.support import ask, document
 
 WEB = {"Image": "web", "Cmd": ["sh"], "HostConfig": {"NetworkMode": "none"}}
 REQUESTS = {
@@ -91,8 +91,8 @@ class Host:
 async def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Host]:
     (tmp_path / "run").mkdir()
     monkeypatch.setattr("agent.daemon.StandaloneNetworks", lambda *_: Networks())
-    monkeypatch.setattr("tests.unit.agent.fakes.FakeRuntime", Runtime)
-    monkeypatch.setattr("tests.unit.agent.fakes.FakeImages", Images)
+    monkeypatch.setattr("tests.support.agents.fakes.FakeRuntime", Runtime)
+    monkeypatch.setattr("tests.support.agents.fakes.FakeImages", Images)
     host = Host(tmp_path, monkeypatch)
     await host.start_agent()
     yield host

@@ -14,8 +14,8 @@ from swarm.v1.containers_pb2 import LocalEvent, LocalEventsRequest
 from agent.containers import events
 from orchestrator.docker_api.node.events import merged, routes
 from tests.support.clock import ManualClock
+from tests.support.docker_api.calls import api_with, document
 from tests.support.waiting import idle
-from tests.unit.orchestrator.docker_api.support import api_with, document
 
 
 @pytest.mark.parametrize(

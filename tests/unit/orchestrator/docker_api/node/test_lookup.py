@@ -12,7 +12,7 @@ from swarm.v1 import containers_pb2 as containers
 from orchestrator.docker_api.apis import api_of_node
 from orchestrator.docker_api.remote import RemoteManagers
 from orchestrator.docker_api.router import DockerApi
-from tests.unit.orchestrator.docker_api.support import ask
+from tests.support.docker_api.calls import ask
 
 TASK = "7zq1n4wq2ylc0t3x5vbb8h6ek"
 NAME = f"web.1.{TASK}"

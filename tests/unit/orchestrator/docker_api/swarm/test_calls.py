@@ -13,8 +13,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.api import lists, related
 from orchestrator.core.store import Create, copy_of
 from orchestrator.docker_api.remote import Service
-from tests.unit.orchestrator.api.support import ServedApi, web
-from tests.unit.orchestrator.docker_api.support import SwarmClient
+from tests.support.docker_api.calls import SwarmClient
+from tests.support.managers.api import ServedApi, web
 
 
 def filtered(path: str, **filters: str) -> str:

@@ -22,8 +22,8 @@ from orchestrator.docker.parts import WITHOUT_EFFECT
 from orchestrator.docker.service_spec import read_spec, shown_spec
 from orchestrator.docker_api.router import DockerApi
 from orchestrator.docker_api.swarm import changes, events, networks
-from tests.unit.orchestrator.api.support import ServedApi
-from tests.unit.orchestrator.docker_api.support import SwarmClient, document
+from tests.support.docker_api.calls import SwarmClient, document
+from tests.support.managers.api import ServedApi
 
 # Docker has no words for these. An update through its API keeps them (see the test below).
 OURS = (

@@ -7,8 +7,8 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create, copy_of
-from tests.unit.orchestrator.api.support import ServedApi, web
-from tests.unit.orchestrator.docker_api.support import SwarmClient, ask
+from tests.support.docker_api.calls import SwarmClient, ask
+from tests.support.managers.api import ServedApi, web
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,8 @@ from swarm.v1.overview_pb2 import GetStatusRequest
 from orchestrator.features.findings import observer
 from orchestrator.features.findings.dates import Dates
 from orchestrator.features.findings.finding import Kind, finding
+from tests.support.managers.api import CONTEXT, Api
 from tests.support.waiting import until
-from tests.unit.orchestrator.api.support import CONTEXT, Api
 from tests.unit.orchestrator.api.test_findings import service
 
 

@@ -18,9 +18,9 @@ from orchestrator.features.https import internal_ca, staging
 from orchestrator.features.https.issuers import INTERNAL, LETS_ENCRYPT, directory_of, issuer_of
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.metrics import manager_page
+from tests.support.https.keeper import Sites, shake_hands
+from tests.support.managers.api import CONTEXT, Api
 from tests.support.waiting import until
-from tests.unit.orchestrator.api.support import CONTEXT, Api
-from tests.unit.orchestrator.features.https.support import Sites, shake_hands
 
 LONG = f"{'a' * 63}.{'b' * 63}.test"
 

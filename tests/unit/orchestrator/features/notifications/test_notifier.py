@@ -19,8 +19,8 @@ from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.store.hidden import without_hidden
 from orchestrator.features.notifications.notifier import LEADERLESS_DELAY, Notifier
 from orchestrator.features.notifications.settling import DEBOUNCE_DELAY
+from tests.support.managers.api import CONTEXT, Api
 from tests.support.waiting import idle
-from tests.unit.orchestrator.api.support import CONTEXT, Api
 from tests.unit.orchestrator.features.findings.test_findings import service
 
 URL = "https://chat.example/hooks/secret"

@@ -23,8 +23,8 @@ from swarm.v1.teams_pb2 import Team
 
 from orchestrator.core.store import Create, Transactions, Update, copy_of, kinds
 from orchestrator.manager.migration.steps import Migration
+from tests.support.managers.dispatcher_worlds import World
 from tests.support.waiting import idle
-from tests.unit.orchestrator.core.dispatcher.worlds import World
 
 DAY = 24 * 3600
 

@@ -11,7 +11,7 @@ from orchestrator.servers.setup.checks import network_warnings
 from orchestrator.servers.setup.choices import choose_pool
 from orchestrator.servers.setup.plan import plan
 from orchestrator.servers.setup.probes import peers_of
-from tests.unit.orchestrator.core.dispatcher.worlds import node
+from tests.support.managers.dispatcher_worlds import node
 from tests.unit.orchestrator.servers.setup.test_plan import RUNNING, host, wish
 
 SWARM = replace(RUNNING, nodes=[node(1, manager=True), node(2)], encrypted=True)

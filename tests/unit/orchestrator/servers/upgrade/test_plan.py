@@ -17,7 +17,7 @@ from orchestrator.servers.upgrade.plan import (
     plan_rollback,
     plan_upgrade,
 )
-from tests.unit.orchestrator.servers.upgrade.swarms import NEW, OLD, state
+from tests.support.servers.upgrade_swarms import NEW, OLD, state
 
 ALL = "m1 m2 m3 w1 w2 w3"
 

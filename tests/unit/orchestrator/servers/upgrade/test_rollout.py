@@ -11,7 +11,7 @@ from orchestrator.servers.remote import Server
 from orchestrator.servers.upgrade import host, settings
 from orchestrator.servers.upgrade.plan import ListedSwarm, Problem, UpgradeStep, plan_rollback, plan_upgrade
 from orchestrator.servers.upgrade.rollout import Rollout
-from tests.unit.orchestrator.servers.upgrade.swarms import NEW, state
+from tests.support.servers.upgrade_swarms import NEW, state
 
 NAMES = "m1 m2 m3 w1"
 HELD = ClusterSpec(labels={"swarm.upgrade": NEW.version})

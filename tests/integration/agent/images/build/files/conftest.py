@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.agent.images.build.files.servers import Site, serving
+from tests.support.images.build_sources import Site, serving
 
 
 @pytest.fixture

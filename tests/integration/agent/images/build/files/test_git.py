@@ -12,8 +12,8 @@ from agent.images.build.files import remote
 from agent.images.build.files.digests import Digests
 from agent.images.build.files.git import checkout
 from agent.images.build.graph import Git
-from tests.integration.agent.images.build.files.servers import Client, Site
-from tests.integration.agent.images.build.files.ssh import serving_over_ssh, ssh_agent
+from tests.support.images.build_sources import Client, Site
+from tests.support.images.git_over_ssh import serving_over_ssh, ssh_agent
 from tests.support.trees import read_tree, write_tree
 
 

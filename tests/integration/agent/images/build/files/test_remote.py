@@ -12,8 +12,8 @@ from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArg
 
 from agent.images.build.files import remote
 from agent.images.build.graph import Download
-from tests.integration.agent.images.build.files.servers import Client, Page, Site, serving
 from tests.support.hostile_archives import tar
+from tests.support.images.build_sources import Client, Page, Site, serving
 from tests.support.trees import read_tree
 
 

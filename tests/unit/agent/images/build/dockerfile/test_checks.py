@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.agent.images.build.dockerfile.plans import planned, refusal
+from tests.support.images.dockerfile_plans import planned, refusal
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 import pytest
 
 from agent.images.build.graph import Context, Copy, Download, Git, Selection, Text
-from tests.unit.agent.images.build.dockerfile.plans import last, refusal
+from tests.support.images.dockerfile_plans import last, refusal
 
 DIGEST = "sha256:" + "a" * 64
 

@@ -6,7 +6,7 @@ import tracemalloc
 import pytest
 from swarm.basics.errors import InvalidArgument
 
-from tests.unit.agent.images.build.dockerfile.plans import planned, refusal
+from tests.support.images.dockerfile_plans import planned, refusal
 
 LARGE = "ENV A=0123456789abcdef\n" + "ENV A=$A$A\n" * 15  # 512 KiB
 PAST_A_LIMIT = {

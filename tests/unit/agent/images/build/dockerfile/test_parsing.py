@@ -7,7 +7,7 @@ import pytest
 from swarm.builds.dockerfile.parsing import parse
 
 from agent.images.build.graph import BindMount, Run, Text
-from tests.unit.agent.images.build.dockerfile.plans import last, planned, refusal, steps
+from tests.support.images.dockerfile_plans import last, planned, refusal, steps
 
 
 @pytest.mark.parametrize(

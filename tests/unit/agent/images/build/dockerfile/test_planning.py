@@ -8,7 +8,7 @@ from swarm.builds.dockerfile.parsing import parse
 
 from agent.images.build.dockerfile.planning import MissingImages, PlanOptions, plan
 from agent.images.build.graph import BaseImage, Context, Copy, Git, MakeDirectory, Run, Scratch, Step
-from tests.unit.agent.images.build.dockerfile.plans import AMD64, PATH, last, planned, refusal, steps
+from tests.support.images.dockerfile_plans import AMD64, PATH, last, planned, refusal, steps
 
 
 def test_only_the_images_of_needed_stages_are_asked_for() -> None:

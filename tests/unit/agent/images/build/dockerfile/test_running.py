@@ -13,7 +13,7 @@ from agent.images.build.graph import (
     SshMount,
     TmpfsMount,
 )
-from tests.unit.agent.images.build.dockerfile.plans import AMD64, PATH, last, planned, refusal
+from tests.support.images.dockerfile_plans import AMD64, PATH, last, planned, refusal
 
 IMAGE = BaseImage("image", AMD64)
 

@@ -41,8 +41,8 @@ from orchestrator.cli.interactive.terminal import raw
 from orchestrator.client.detach_keys import DetachKeys, keys
 from orchestrator.client.target import Target
 from orchestrator.core.store import Create
-from tests.unit.agent.fakes import FakeHost, FakeRuntime
-from tests.unit.orchestrator.api.support import Api, web
+from tests.support.agents.fakes import FakeHost, FakeRuntime
+from tests.support.managers.api import Api, web
 
 SWARMCTL = Path(sys.executable).parent / "swarmctl"
 

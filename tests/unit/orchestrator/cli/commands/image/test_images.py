@@ -15,7 +15,7 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1.builds_pb2 import BuildOutput
 
 from orchestrator.cli.commands.image.images import split_name
-from tests.unit.orchestrator.cli.conftest import Result, Script
+from tests.support.cli.scripted import Result, Script
 
 Run = Callable[..., Result]
 DONE = node.ImageProgress(image_id="sha256:abc", digest="sha256:def", reference="r:5000/web:latest")

@@ -11,7 +11,7 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from orchestrator.api.credentials import login_for
 from orchestrator.cli import main
-from tests.unit.orchestrator.api.support import ServedApi
+from tests.support.managers.api import ServedApi
 
 Swarmctl = Callable[..., tuple[int, str, str]]
 

@@ -13,8 +13,8 @@ from swarm.v1 import image_uploads_pb2 as uploads
 from swarm.v1 import node_pb2 as node
 from swarm.v1.types_pb2 import Login
 
+from tests.support.cli.scripted import Result, Script
 from tests.support.image_archives import SmallImage, classic_archive, containerd_archive, digest
-from tests.unit.orchestrator.cli.conftest import Result, Script
 
 Run = Callable[..., Result]
 WEB = SmallImage([b"base", b"app"])

@@ -18,9 +18,9 @@ from orchestrator.cli import main
 from orchestrator.cli.progress import last_lines
 from orchestrator.console.pages.logs import log_lines
 from orchestrator.core.store import Create, Remove, SetTaskStatus, kinds
+from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
+from tests.support.managers.api import ServedApi, web
 from tests.support.waiting import until
-from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
-from tests.unit.orchestrator.api.support import ServedApi, web
 
 OLD, NEW = "o" * 25, "n" * 25
 SINCE = "2001-01-01T00:00:00Z"

@@ -11,7 +11,7 @@ from orchestrator.cli import main
 from orchestrator.cli.commands.service import move
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.core.volumes.homes import set_primary
-from tests.unit.orchestrator.api.support import ServedApi
+from tests.support.managers.api import ServedApi
 from tests.unit.orchestrator.api.volumes.test_moves import node, service, volume
 
 

@@ -10,7 +10,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli import main
 from orchestrator.core.controllers.core import ControlCore
 from orchestrator.core.store import Create, Update, copy_of
-from tests.unit.orchestrator.api.support import ServedApi
+from tests.support.managers.api import ServedApi
 
 Run = Callable[..., str]
 

@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.commands.service import scale
 from orchestrator.cli.objects.task_table import in_order
 from orchestrator.cli.progress import wait as waiting
-from tests.unit.orchestrator.cli.conftest import Result, Script
+from tests.support.cli.scripted import Result, Script
 
 Run = Callable[..., Result]
 ID = "websvcwebsvcwebsvcwebsvc0"

@@ -15,7 +15,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.routes_pb2 import Route
 
 from orchestrator.cli.formatting.messages import as_json
-from tests.unit.orchestrator.cli.conftest import Result, Script
+from tests.support.cli.scripted import Result, Script
 
 Run = Callable[..., Result]
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from orchestrator.cli import main
-from tests.unit.orchestrator.api.support import ServedApi
+from tests.support.managers.api import ServedApi
 
 Run = Callable[..., list[str]]
 COMPOSE = """\

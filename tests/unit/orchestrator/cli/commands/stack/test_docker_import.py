@@ -20,7 +20,7 @@ from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import FileAccess
 from orchestrator.stacks.model import Stack
-from tests.unit.orchestrator.cli.conftest import Result
+from tests.support.cli.scripted import Result
 
 RECORDED = json.loads((Path(__file__).parent / "docker_swarm.json").read_text())
 POLICY = {

@@ -15,7 +15,7 @@ from swarm.v1.node_pb2 import FindNodeVolumeResponse
 from orchestrator.core.store import SetTaskStatus, Update, copy_of
 from orchestrator.features.delivery.releases.contents import capture_stack
 from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
-from tests.unit.orchestrator.api.support import ServedApi
+from tests.support.managers.api import ServedApi
 from tests.unit.orchestrator.cli.commands.stack.test_releases import SilentAgent, Swarm
 
 QUICK = "{update_config: {monitor: 1ms}, rollback_config: {monitor: 1ms}}"

@@ -6,7 +6,7 @@ import pytest
 
 from orchestrator.cli.main import run
 from orchestrator.client import contexts
-from tests.unit.orchestrator.api.support import ServedApi
+from tests.support.managers.api import ServedApi
 
 WEB = "services: {web: {image: x}}\n"
 

@@ -30,7 +30,7 @@ from orchestrator.core.controllers import ControlCore
 from orchestrator.core.queries import stopping_tasks
 from orchestrator.core.store import Create, SetTaskStatus, Update, copy_of, kinds
 from orchestrator.core.store.states import is_ended, is_serving, is_wanted
-from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
+from tests.support.managers.api import DIGEST, ServedApi, web
 
 COMPOSE = """\
 services:

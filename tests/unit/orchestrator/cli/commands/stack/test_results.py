@@ -11,7 +11,7 @@ from swarm.basics.errors import OutcomeUnknown, PermissionDenied
 from orchestrator.cli import main
 from orchestrator.cli.commands.stack import deploy, diff
 from orchestrator.cli.commands.stack.following import Follower
-from tests.unit.orchestrator.api.support import DIGEST
+from tests.support.managers.api import DIGEST
 from tests.unit.orchestrator.cli.commands.stack import test_releases
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm
 

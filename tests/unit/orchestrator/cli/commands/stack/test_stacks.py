@@ -15,7 +15,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.builds_pb2 import BuildOutput
 
 from orchestrator.cli.commands.stack.mounted import find_files
-from tests.unit.orchestrator.cli.conftest import Result, Script
+from tests.support.cli.scripted import Result, Script
 
 Run = Callable[..., Result]
 OWN = {STACK_LABEL: "s"}

@@ -11,8 +11,8 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.cli.commands.swarm import snapshots
+from tests.support.cli.scripted import Result, Script
 from tests.support.image_archives import SmallImage, classic_archive
-from tests.unit.orchestrator.cli.conftest import Result, Script
 
 Run = Callable[..., Result]
 NAMES = control.SnapshotChunk(own_images=["api:1", "web:1"])

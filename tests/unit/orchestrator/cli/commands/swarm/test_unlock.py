@@ -8,7 +8,7 @@ import pytest
 from swarm.basics.errors import ManagerLocked
 from swarm.v1 import control_pb2 as control
 
-from tests.unit.orchestrator.cli.conftest import Result, Script
+from tests.support.cli.scripted import Result, Script
 
 
 def test_the_lock_may_answer_once_more(

@@ -24,9 +24,9 @@ from swarm.v1.stacks_pb2 import ReleaseFile
 from orchestrator.core.store import Create, Store
 from orchestrator.core.store.audit import OTHER_BYTES, AuditLog
 from tests.support.clock import ManualClock
-from tests.unit.orchestrator.api.support import CONTEXT, Api
+from tests.support.managers.api import CONTEXT, Api
+from tests.support.managers.marked_world import running_world
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm, swarm
-from tests.unit.rights.world import running_world
 
 __all__ = ["swarm"]
 

@@ -13,8 +13,8 @@ import pytest
 
 from agent.host import processes
 from tests.support.lab import SWARMCTL
+from tests.support.managers.api import ServedApi
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.api.support import ServedApi
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli import main
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.wording.objects import short_line
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.support.managers.api import ServedApi, web
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from swarm.v1.overview_pb2 import Finding, GetStatusResponse
 from orchestrator.cli import main
 from orchestrator.cli.commands.system.status import status_lines
 from orchestrator.core.store import Create, Update, copy_of
-from tests.unit.orchestrator.api.support import ServedApi, web
+from tests.support.managers.api import ServedApi, web
 from tests.unit.orchestrator.api.test_findings import service, task, worker
 
 Run = Callable[..., tuple[int, str]]

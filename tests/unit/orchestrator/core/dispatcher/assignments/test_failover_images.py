@@ -18,7 +18,7 @@ from orchestrator.api.images.tracker import TrackerService
 from orchestrator.core.dispatcher.assignments import wire
 from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.store import Change, Create, Kind, Snapshot, Update, copy_of, kinds
-from tests.unit.orchestrator.core.dispatcher.worlds import ReferenceMirror, World, task
+from tests.support.managers.dispatcher_worlds import ReferenceMirror, World, task
 
 NODES = ("n1", "n2", "n3")
 

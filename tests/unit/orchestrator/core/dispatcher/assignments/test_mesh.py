@@ -12,7 +12,7 @@ from agent.session.mirror_file import MirrorFile
 from orchestrator.core.dispatcher.assignments import wire
 from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.store import Create, Update, copy_of, kinds
-from tests.unit.orchestrator.core.dispatcher.worlds import BACK, INGRESS, World, revision, task
+from tests.support.managers.dispatcher_worlds import BACK, INGRESS, World, revision, task
 
 
 def as_set(fragments: list[bytes], index: int, *, complete: bool = False) -> dispatcher.Assignments:

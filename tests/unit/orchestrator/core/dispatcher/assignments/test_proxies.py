@@ -20,8 +20,8 @@ from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.features.findings.routes.proxies import proxy_findings
+from tests.support.managers.dispatcher_worlds import BACK, INGRESS, World, node, revision, service, task
 from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import complete
-from tests.unit.orchestrator.core.dispatcher.worlds import BACK, INGRESS, World, node, revision, service, task
 
 NODES = ("n1", "n2", "n3")
 

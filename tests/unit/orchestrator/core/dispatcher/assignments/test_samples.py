@@ -13,9 +13,9 @@ from orchestrator.core.dispatcher.assignments.large_services import VARIABLE, Th
 from orchestrator.core.dispatcher.assignments.samples import BACKENDS, SampleReader
 from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.store import Change, Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
+from tests.support.managers.dispatcher_worlds import BACK, FRONT, INGRESS, World, revision, service, task
+from tests.support.managers.dispatchers import Agent, swarm_of
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.dispatcher.managers import Agent, swarm_of
-from tests.unit.orchestrator.core.dispatcher.worlds import BACK, FRONT, INGRESS, World, revision, service, task
 
 RUNNING = types.TaskStatus(state=types.TASK_STATE_RUNNING)
 WEB = f"{BACK}/web"

@@ -9,7 +9,7 @@ from agent.session.mirror import Mirror, Self
 from agent.session.mirror_file import MirrorFile
 from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
-from tests.unit.orchestrator.core.dispatcher.worlds import BACK, FRONT, World, node, service, task
+from tests.support.managers.dispatcher_worlds import BACK, FRONT, World, node, service, task
 
 ME = Self("n1", 1, "192.0.2.1")
 

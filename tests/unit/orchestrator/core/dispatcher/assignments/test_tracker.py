@@ -12,7 +12,7 @@ from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
 from tests.support import widget
 from tests.support.effort import at_most_lines
-from tests.unit.orchestrator.core.dispatcher.worlds import (
+from tests.support.managers.dispatcher_worlds import (
     BACK,
     FRONT,
     INGRESS,

@@ -8,7 +8,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.dispatcher.assignments import wire
 from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.store import Change, Create, Remove, Update, copy_of, kinds
-from tests.unit.orchestrator.core.dispatcher.worlds import ReferenceMirror, World
+from tests.support.managers.dispatcher_worlds import ReferenceMirror, World
 
 NODES = ("n1", "n2", "n3")
 

@@ -10,9 +10,9 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.leader.leases import LeaseGranter, leased_volumes
 from orchestrator.core.store import Create, Snapshot
+from tests.support.managers.dispatcher_worlds import World
+from tests.support.managers.dispatchers import Agent, swarm_of
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.dispatcher.managers import Agent, swarm_of
-from tests.unit.orchestrator.core.dispatcher.worlds import World
 
 
 def volume(id_: str, primary: str, *, failover: bool = True, leaving: bool = False) -> types.Volume:

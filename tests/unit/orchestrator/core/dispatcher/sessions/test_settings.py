@@ -4,7 +4,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.sessions.settings import SettingsSource, heartbeat_period_for
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
-from tests.unit.orchestrator.core.dispatcher.worlds import World, node
+from tests.support.managers.dispatcher_worlds import World, node
 
 
 async def test_every_session_hears_of_managers_and_only_its_own_hears_of_a_worker() -> None:

@@ -13,7 +13,7 @@ from orchestrator.core.dispatcher.sessions import statuses
 from orchestrator.core.dispatcher.sessions.reports import check_hello
 from orchestrator.core.dispatcher.sessions.statuses import StatusQueue, status_changes
 from orchestrator.core.store import Create, SetTaskStatus
-from tests.unit.orchestrator.core.dispatcher.worlds import World, task
+from tests.support.managers.dispatcher_worlds import World, task
 
 
 def update(task_id: str, state: types.TaskState.ValueType, message: str = "") -> dispatcher.TaskStatusUpdate:

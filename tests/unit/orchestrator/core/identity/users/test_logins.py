@@ -13,7 +13,7 @@ from orchestrator.core.identity.users.rights import MAX_BEHIND, check_rights_are
 from orchestrator.core.store import Create, Remove, kinds
 from orchestrator.validation.users import check_user_name
 from orchestrator.wording.users import login_status_of
-from tests.unit.orchestrator.api.support import Api
+from tests.support.managers.api import Api
 
 TRUST = JobTrust(issuer="https://ci", claims={"id": "7", "ref": "v[1]*", "protected": "true"})
 JOB = {"iss": "https://ci", "sub": "job", "id": 7, "ref": "v[1].2", "protected": True, "exp": DAY}

@@ -15,7 +15,7 @@ from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 
 from orchestrator.core.identity.authority import Subject
-from tests.unit.orchestrator.core.identity.certificates import MANAGER, TestAuthority
+from tests.support.managers.certificates import MANAGER, TestAuthority
 
 
 async def test_no_input_arrives_after_the_session_has_ended() -> None:

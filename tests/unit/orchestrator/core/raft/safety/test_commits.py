@@ -5,7 +5,7 @@ from swarm.basics.errors import OutcomeUnknown, Unavailable
 
 from orchestrator.core.consensus import Committed, Member
 from orchestrator.core.raft import membership
-from tests.unit.orchestrator.core.raft.safety.playbook import TIMINGS, Playbook, append, voters
+from tests.support.raft.playbook import TIMINGS, Playbook, append, voters
 
 
 @pytest.mark.parametrize(("members", "needed"), [("ab", "b"), ("abc", "b"), ("abcd", "bc"), ("abcde", "bc")])

@@ -6,7 +6,7 @@ from swarm.v1 import raft_pb2 as pb
 from orchestrator.core.consensus import Member
 from orchestrator.core.raft import membership
 from orchestrator.core.raft.replication import CommittedEntryConflict
-from tests.unit.orchestrator.core.raft.safety.playbook import TIMINGS, Playbook, append, request_vote, vote, voters
+from tests.support.raft.playbook import TIMINGS, Playbook, append, request_vote, vote, voters
 
 
 @pytest.mark.parametrize(("members", "needed"), [("ab", "b"), ("abc", "b"), ("abcd", "bc"), ("abcde", "bc")])

@@ -4,7 +4,7 @@ import pytest
 from swarm.basics.errors import NotLeader
 
 from orchestrator.core.raft.replication import CommittedEntryConflict
-from tests.unit.orchestrator.core.raft.safety.playbook import Playbook, append, voters
+from tests.support.raft.playbook import Playbook, append, voters
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from orchestrator.core.consensus import Committed, Member
 from orchestrator.core.raft import membership
 from orchestrator.core.raft.configurations import Change
 from orchestrator.core.raft.proposals import Proposal
-from tests.unit.orchestrator.core.raft.safety.playbook import Playbook, append, voters
+from tests.support.raft.playbook import Playbook, append, voters
 
 
 def add(name: str) -> Change:

@@ -5,7 +5,7 @@ import pytest
 from orchestrator.core.consensus import Member
 from orchestrator.core.raft import membership
 from orchestrator.core.raft.reads import Reads
-from tests.unit.orchestrator.core.raft.safety.playbook import TIMINGS, Playbook, append, voters
+from tests.support.raft.playbook import TIMINGS, Playbook, append, voters
 
 
 @pytest.mark.parametrize(("members", "needed"), [("ab", "b"), ("abc", "b"), ("abcd", "bc"), ("abcde", "bc")])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.orchestrator.core.raft.safety.playbook import Playbook, append, request_vote, voters
+from tests.support.raft.playbook import Playbook, append, request_vote, voters
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from swarm.v1.node_pb2 import ResolveImageResponse
 from orchestrator.api.stacks import calls
 from orchestrator.cli.commands.stack import images
 from orchestrator.core.store import Update, copy_of
-from tests.unit.orchestrator.api.support import DIGEST
+from tests.support.managers.api import DIGEST
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, Swarm
 from tests.unit.orchestrator.features.delivery.sources import test_images
 from tests.unit.orchestrator.features.delivery.sources.test_images import NEW, digests

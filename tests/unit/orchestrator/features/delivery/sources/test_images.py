@@ -17,9 +17,9 @@ from orchestrator.features.delivery.releases import candidates
 from orchestrator.features.delivery.requests.ledger import Ledger
 from orchestrator.features.findings.stacks.sources import source_findings
 from orchestrator.stacks.states import is_finished
+from tests.support.managers.api import DIGEST
 from tests.support.supervision import StrictSupervisor
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.api.support import DIGEST
 from tests.unit.orchestrator.cli.commands.stack import test_releases
 from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, Swarm
 

@@ -5,7 +5,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create, Snapshot
 from orchestrator.features.findings.network.subnets import subnet_findings
-from tests.unit.orchestrator.core.dispatcher.worlds import node, task
+from tests.support.managers.dispatcher_worlds import node, task
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from orchestrator.features.notifications.settling import problems_to_report
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.expression_watch import ExpressionWatch
 from orchestrator.prometheus.metrics import manager_page
-from tests.unit.orchestrator.core.dispatcher.worlds import World, service
+from tests.support.managers.dispatcher_worlds import World, service
 from tests.unit.orchestrator.prometheus.test_metrics import cluster
 
 

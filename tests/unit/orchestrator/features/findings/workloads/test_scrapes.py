@@ -12,7 +12,7 @@ from orchestrator.core.store import Create, Snapshot
 from orchestrator.features.findings.finding import NOTE, WARNING
 from orchestrator.features.findings.workloads.scrapes import GRACE_PERIOD, MAX_AGE, scrape_findings
 from orchestrator.prometheus.scrape_watch import INTERVAL, read_targets, unscraped_services, watch_scrapes
-from tests.unit.orchestrator.core.dispatcher.worlds import World, service, task
+from tests.support.managers.dispatcher_worlds import World, service, task
 
 UP, DIRECT = {"service": "web", "port": "80"}, {"service": "web"}
 

@@ -1,0 +1,1 @@
+"""Runs `swarmctl` in the test's process, against scripted or real managers."""

@@ -1,0 +1,1 @@
+"""Clients and requests for our implementation of Docker's API."""

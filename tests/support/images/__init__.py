@@ -1,0 +1,1 @@
+"""Images, builds, registries and signatures."""

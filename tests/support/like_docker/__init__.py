@@ -1,0 +1,1 @@
+"""Compares our behaviour with that of a real Docker 26."""

@@ -1,0 +1,1 @@
+"""Real members of the replicated log, for its unit tests. `simulations.raft` runs them under faults."""

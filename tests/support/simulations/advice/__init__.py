@@ -1,0 +1,1 @@
+"""Follows the advice that `status` prints in a simulated world."""

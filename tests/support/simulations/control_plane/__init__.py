@@ -1,0 +1,1 @@
+"""The managers' real store and decisions, with models of agents and users. Start at `world`."""

@@ -1,0 +1,1 @@
+"""Members of the replicated log, with simulated links, disks and clocks. Start at `world`."""

@@ -1,0 +1,1 @@
+"""The real managers, agents and `swarmctl` in one process. Start at `world`."""

@@ -1,0 +1,1 @@
+"""Volumes and their copies on real disks."""
