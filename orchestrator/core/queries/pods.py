@@ -23,9 +23,9 @@ from swarm.v1.types_pb2 import Service, ServiceRevision, Task
 
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.store.objects import copy_of
+from orchestrator.core.store.service_table import ServiceTable
 from orchestrator.core.store.snapshot import Snapshot
 from orchestrator.core.store.states import is_wanted
-from orchestrator.core.store.tables import ServiceTable
 from orchestrator.core.store.task_table import slot_key
 
 

@@ -13,7 +13,8 @@ from swarm.specs.networking.mentions import NO_PORT, Addresses, addresses_in, se
 from swarm.v1.types_pb2 import Config, Service
 
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.tables import ServiceTable, Table
+from orchestrator.core.store.service_table import ServiceTable
+from orchestrator.core.store.tables import Table
 
 
 class _Mentions:

@@ -24,6 +24,7 @@ from swarm.v1.users_pb2 import Credential, IdentityProvider, User
 from orchestrator.core.store import rules, tables
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.store.releases import ReleaseFileTable, ReleaseTable
+from orchestrator.core.store.service_table import RevisionTable, ServiceTable
 from orchestrator.core.store.tables import Table
 from orchestrator.core.store.task_table import TaskTable
 from orchestrator.core.store.teams import TeamTable, check_team
@@ -92,8 +93,8 @@ CLUSTER = declare(
     )
 )
 NODE = declare(Kind("node", types.Node, tables.NodeTable, rules.check_node))
-SERVICE = declare(Kind("service", types.Service, tables.ServiceTable, rules.check_service))
-REVISION = declare(Kind("revision", types.ServiceRevision, tables.RevisionTable, rules.allow_all))
+SERVICE = declare(Kind("service", types.Service, ServiceTable, rules.check_service))
+REVISION = declare(Kind("revision", types.ServiceRevision, RevisionTable, rules.allow_all))
 TASK = declare(Kind("task", types.Task, TaskTable, rules.check_task))
 NETWORK = declare(Kind("network", types.Network, tables.NetworkTable, rules.check_network))
 VOLUME = declare(

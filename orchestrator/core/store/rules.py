@@ -14,8 +14,9 @@ from swarm.basics.errors import AlreadyExists, Conflict
 from swarm.specs.https.conflicts import route_conflicts
 from swarm.v1.types_pb2 import TASK_STATE_ORPHANED, Cluster, Network, Node, Service, Task, Volume
 
+from orchestrator.core.store.service_table import ServiceTable
 from orchestrator.core.store.states import is_confirmed_stopped, is_final
-from orchestrator.core.store.tables import Editor, ServiceTable, bare_address, overlap_keys, subnet_of
+from orchestrator.core.store.tables import Editor, bare_address, overlap_keys, subnet_of
 from orchestrator.core.store.task_table import TaskEditor
 
 

@@ -33,16 +33,9 @@ from orchestrator.core.store.collector import acyclic
 from orchestrator.core.store.kinds import Key, Kind, key_of, kind_of
 from orchestrator.core.store.objects import StoreObject, copy_of
 from orchestrator.core.store.releases import ReleaseTable
+from orchestrator.core.store.service_table import RevisionTable, ServiceTable
 from orchestrator.core.store.states import is_final
-from orchestrator.core.store.tables import (
-    Editor,
-    NetworkTable,
-    NodeTable,
-    RevisionTable,
-    ServiceTable,
-    Table,
-    VolumeTable,
-)
+from orchestrator.core.store.tables import Editor, NetworkTable, NodeTable, Table, VolumeTable
 from orchestrator.core.store.task_table import TaskTable
 from orchestrator.core.store.teams import TeamTable
 

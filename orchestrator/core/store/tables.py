@@ -3,7 +3,7 @@
 A snapshot has one table for each kind. `Table.edit()` returns an `Editor`, which collects changes and then builds a new
 table. The new table shares all unchanged parts with the old one. Readers on other threads can keep using the old table.
 
-An index maps a key to a short tuple of ids. Tasks have their own table class (`task_table`).
+An index maps a key to a short tuple of ids. The tables of services, tasks, releases and teams have their own modules.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
@@ -11,29 +11,15 @@ from copy import copy
 from ipaddress import IPv4Network
 from typing import Any
 
-from swarm.basics.names import STACK_LABEL
-from swarm.specs.containers.task_parts import image_users
-from swarm.specs.networking.mentions import addresses_in_settings, host_names
-from swarm.specs.networking.networks import partner_of
-from swarm.specs.networking.ports import PortKey, port_keys
-from swarm.specs.scheduling.declarations import Quorum, quorum_of
 from swarm.specs.storage.anonymous import AnonymousOwner, owner_of_anonymous
-from swarm.specs.storage.volumes import is_cache_path, is_single_writer
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     NODE_ROLE_MANAGER,
-    PUBLISH_MODE_HOST,
-    UPDATE_STATE_ROLLBACK_STARTED,
-    UPDATE_STATE_UPDATING,
     Cluster,
     Image,
-    Mount,
     Network,
     Node,
     NodeState,
-    Service,
-    ServiceRevision,
-    ServiceSpec,
     Volume,
 )
 
@@ -41,7 +27,6 @@ from orchestrator.core.store.maps import EMPTY, Draft, Filtered, finish_draft, i
 from orchestrator.core.store.objects import StoreObject
 
 type IndexKey = tuple[str, Hashable]  # (name of the index, key in it)
-_ANY_SOURCE = ""  # the key for a name with placeholders
 
 
 def node_name(node: Node) -> str:
@@ -327,158 +312,6 @@ class VolumeTable(Table[Volume]):
         return [*keys, ("primary", obj.home.node_id)] if obj.home.node_id else keys
 
 
-class ServiceTable(Table[Service]):
-    """Services, by name, by the ports that they publish through the routing mesh, and by their routes.
-
-    A service that is being removed no longer holds its name, its ports and its routes."""
-
-    __slots__ = ("__weakref__",)
-
-    def named(self, name: str) -> tuple[Service, ...]:
-        """The service of that name. Returns one that is being removed only if there is no other."""
-        return self._find("name", name) or self._find("removing", name)[:1]
-
-    def all_named(self, name: str) -> tuple[Service, ...]:
-        """The services of this name, including those that are being removed."""
-        return self._find("name", name) + self._find("removing", name)
-
-    def named_in_any_case(self, name: str) -> tuple[Service, ...]:
-        return self._find("lower name", name.lower())
-
-    def publishing(self, key: PortKey) -> Service | None:
-        """The service that publishes this ingress port."""
-        return next(iter(self._find("port", key)), None)
-
-    def publishing_on_hosts(self, key: PortKey) -> tuple[Service, ...]:
-        """The services that publish this port in host mode."""
-        return self._find("host port", key)
-
-    def being_removed(self) -> tuple[Service, ...]:
-        return self._find("being removed", True)
-
-    def updating(self) -> tuple[Service, ...]:
-        """The services whose update or rollback is in progress."""
-        return self._find("updating", True)
-
-    def in_stack(self, stack: str) -> tuple[Service, ...]:
-        """The services of a stack, including those that are being removed."""
-        return self._find("stack", stack)
-
-    def depending_on(self, stack: str, name: str) -> tuple[Service, ...]:
-        """The stack's services that wait for the service of this name."""
-        return self._find("dependency", (stack, name))
-
-    def is_awaited(self, name: str) -> bool:
-        """Whether any service depends on the service of this name."""
-        return ("awaited", name) in self._index
-
-    def with_host_name(self, stack: str, name: str) -> tuple[Service, ...]:
-        """The stack's services that other containers reach under this host name."""
-        return self._find("host name", (stack, name))
-
-    def mentioning(self, stack: str, host: str, port: int) -> tuple[Service, ...]:
-        """The stack's services whose command or environment variables contain this host and port."""
-        return self._find("mention", (stack, host, port))
-
-    def with_configs(self, stack: str) -> tuple[Service, ...]:
-        """The stack's services that mount any config."""
-        return self._find("configs", stack)
-
-    def with_config(self, stack: str, config_id: str) -> tuple[Service, ...]:
-        """The stack's services that mount this config."""
-        return self._find("config", (stack, config_id))
-
-    def routed(self) -> tuple[Service, ...]:
-        """The services that have routes."""
-        return self._find("routed", True)
-
-    def sidecars(self) -> tuple[Service, ...]:
-        """The services that use the network of another container."""
-        return self._find("sidecar", True)
-
-    def using_network_of(self, name: str) -> tuple[Service, ...]:
-        """The services that share the network namespace of the service or container with this name."""
-        return self._find("partner", name)
-
-    def in_quorum(self, quorum: Quorum) -> tuple[Service, ...]:
-        """The services whose tasks are the members of the quorum."""
-        return self._find("quorum", quorum)
-
-    def with_domain(self, domain: str) -> tuple[Service, ...]:
-        return self._find("domain", domain)
-
-    def with_domains(self, domains: Iterable[str]) -> list[Service]:
-        """The services with a route on any of these domains, each once."""
-        return list({each.id: each for domain in sorted(set(domains)) for each in self.with_domain(domain)}.values())
-
-    def may_mount(self, source: str) -> tuple[Service, ...]:
-        """The services that mount this volume or host path, and those with a placeholder in any mount's source.
-
-        A service may be listed twice."""
-        return self._find("mount", source) + self._find("mount", _ANY_SOURCE)
-
-    def may_mount_as_cache(self, source: str) -> bool:
-        """Whether any service mounts this source at a cache's path. A source with a placeholder matches every name."""
-        return ("cache", source) in self._index or ("cache", _ANY_SOURCE) in self._index
-
-    def declares_single_writer(self, source: str) -> bool:
-        """Whether the mount of any service says that this volume has a single writer."""
-        return ("single writer", source) in self._index
-
-    def is_virtual_ip(self, network_id: str, address: str) -> bool:
-        return ("virtual ip", (network_id, address)) in self._index
-
-    @staticmethod
-    def index_keys(obj: Service) -> Iterable[IndexKey]:
-        keys: list[IndexKey] = [("virtual ip", (vip.network_id, vip.address)) for vip in obj.virtual_ips]
-        if stack := obj.spec.labels.get(STACK_LABEL):
-            keys += _stack_keys(stack, obj.spec)
-        keys += [("awaited", each.service) for each in obj.spec.depends_on]
-        if obj.update_status.state in (UPDATE_STATE_UPDATING, UPDATE_STATE_ROLLBACK_STARTED):
-            keys.append(("updating", True))
-        if obj.removing:
-            return [*keys, ("removing", obj.spec.name), ("being removed", True)]
-        keys += [("name", obj.spec.name), ("lower name", obj.spec.name.lower())]
-        keys += _mount_keys(obj.spec)
-        mounts = obj.spec.task.container.mounts
-        keys += [("single writer", mount.source) for mount in mounts if is_single_writer(mount.volume.spec)]
-        keys += _source_keys("cache", (mount for mount in mounts if is_cache_path(mount.target)))
-        if partner := partner_of(obj.spec.task):
-            keys += [("sidecar", True), ("partner", partner)]
-        if quorum := quorum_of(obj.spec):
-            keys.append(("quorum", quorum))
-        if obj.spec.routes:
-            keys += [("routed", True), *(("domain", domain) for domain in {route.domain for route in obj.spec.routes})]
-        for ports in (obj.spec.ports, obj.published_ports):
-            keys += [
-                ("host port" if port.mode == PUBLISH_MODE_HOST else "port", key)
-                for port in ports
-                if port.published_port
-                for key in port_keys([port])
-            ]
-        return keys
-
-
-def _stack_keys(stack: str, spec: ServiceSpec) -> Iterator[IndexKey]:
-    yield "stack", stack
-    yield from (("dependency", (stack, each.service)) for each in spec.depends_on)
-    yield from (("host name", (stack, name)) for name in host_names(spec))
-    for host, ports in addresses_in_settings(spec.task.container).items():
-        yield from (("mention", (stack, host, port)) for port in ports)
-    yield from (("config", (stack, each.id)) for each in spec.task.container.configs)
-    if spec.task.container.configs:
-        yield "configs", stack
-
-
-def _mount_keys(spec: ServiceSpec) -> list[IndexKey]:
-    return _source_keys("mount", spec.task.container.mounts)
-
-
-def _source_keys(index: str, mounts: Iterable[Mount]) -> list[IndexKey]:
-    sources = {mount.source for mount in mounts if mount.source}
-    return [(index, key) for key in {_ANY_SOURCE if "{{" in each else each for each in sources}]
-
-
 class VersionTable[T: StoreObject](Table[T]):
     """Objects whose content never changes. New content becomes a new object with the same name and a higher `number`.
 
@@ -504,28 +337,6 @@ class ClusterTable(Table[Cluster]):
     @staticmethod
     def index_keys(obj: Cluster) -> Iterable[IndexKey]:
         return [("all", True)]
-
-
-class RevisionTable(Table[ServiceRevision]):
-    """Service revisions, by service, by what they mount, and by the digest of their image if it is the swarm's own."""
-
-    __slots__ = ()
-
-    def of_service(self, service_id: str) -> tuple[ServiceRevision, ...]:
-        return self._find("service", service_id)
-
-    def may_mount(self, sources: Iterable[str]) -> list[ServiceRevision]:
-        """The revisions that mount one of these volumes or host paths, or have a placeholder in any mount's source."""
-        ids = {id_ for source in (*sources, _ANY_SOURCE) for id_ in self._index.get(("mount", source), ())}
-        return list(filter(None, map(self.get, sorted(ids))))
-
-    def with_image(self, digest: str) -> tuple[ServiceRevision, ...]:
-        return self._find("image", digest)
-
-    @staticmethod
-    def index_keys(obj: ServiceRevision) -> Iterable[IndexKey]:
-        digests = {each.image_digest for each in image_users(obj.spec.task) if each.image_in_swarm}
-        return [("service", obj.service_id), *(("image", digest) for digest in sorted(digests)), *_mount_keys(obj.spec)]
 
 
 class ImageTable(Table[Image]):

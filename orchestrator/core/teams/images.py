@@ -20,7 +20,7 @@ from swarm.v1.teams_pb2 import ImageRights, TeamSpec
 
 from orchestrator.core.images import catalog
 from orchestrator.core.store import Snapshot, kinds
-from orchestrator.core.store.tables import ServiceTable
+from orchestrator.core.store.service_table import ServiceTable
 from orchestrator.core.teams.obstacles import Obstacle, refusal
 
 # Each container of a deployment asks for the rights in the same snapshot.

@@ -37,7 +37,7 @@ from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.queries.volumes import mount_pins_tasks
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
-from orchestrator.core.store.tables import ServiceTable
+from orchestrator.core.store.service_table import ServiceTable
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.contents import (
     Candidate,
