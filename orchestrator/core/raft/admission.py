@@ -12,6 +12,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 import grpc
@@ -67,49 +68,62 @@ async def supported_level(address: str, tls: TlsMaterial, timeout: float) -> int
     return max(1, response.feature_level)
 
 
-async def _ask_leader(  # noqa: C901
+async def _ask_leader(
     addresses: Iterable[str], tls: TlsMaterial, call: _Call, timeout: float
 ) -> pb.RaftMembershipResponse:
     """Asks each manager in turn, follows redirects to the leader, and retries until the deadline."""
     known = list(dict.fromkeys(addresses))
     if not known:
         raise InvalidArgument("no manager's address was given")
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + timeout
-    last: list[SwarmError] = [Unavailable(f"no manager answered at {', '.join(known)}")]
-
-    async def attempt() -> pb.RaftMembershipResponse:
-        for address in list(known):
-            left = min(_ATTEMPT_TIMEOUT, deadline - loop.time())
-            if left <= 0:
-                break
-            try:
-                response = await _ask(address, tls, call, left)
-            except Unavailable as error:
-                raise_if_cancelled()
-                last[0] = error
-                continue
-            except FailedPrecondition as error:  # it may pass, as when another manager is just joining
-                last[0] = error
-                raise
-            if response.done:
-                return response
-            # Ask the leader first in the next round.
-            if response.leader.address:
-                if response.leader.address in known:
-                    known.remove(response.leader.address)
-                known.insert(0, response.leader.address)
-                raise Unavailable(f"manager {response.leader.node_id} leads")
-            last[0] = Unavailable("the managers know no leader at the moment; repeat later")
-        raise last[0]
-
+    deadline = asyncio.get_running_loop().time() + timeout
+    request = _LeaderRequest(known, tls, call, deadline, Unavailable(f"no manager answered at {', '.join(known)}"))
     try:
         async with asyncio.timeout_at(deadline):
             return await retry(
-                attempt, backoff=_RETRY_BACKOFF, rng=random.Random(), on=(Unavailable, FailedPrecondition)
+                request.ask_each_manager,
+                backoff=_RETRY_BACKOFF,
+                rng=random.Random(),
+                on=(Unavailable, FailedPrecondition),
             )
     except TimeoutError:
-        raise last[0] from None
+        raise request.last_error from None
+
+
+@dataclass
+class _LeaderRequest:
+    """A call that only the leader can serve, and what the attempts so far have found out."""
+
+    addresses: list[str]  # of the managers, in the order in which they are asked
+    tls: TlsMaterial
+    call: _Call
+    deadline: float  # on the event loop's clock
+    last_error: SwarmError  # the caller gets it at the deadline
+
+    async def ask_each_manager(self) -> pb.RaftMembershipResponse:
+        """Tries each address once, until a manager serves the call, refuses it, or names the leader.
+
+        Raises Unavailable or FailedPrecondition if another attempt may succeed.
+        """
+        for address in list(self.addresses):
+            left = min(_ATTEMPT_TIMEOUT, self.deadline - asyncio.get_running_loop().time())
+            if left <= 0:
+                break
+            try:
+                response = await _ask(address, self.tls, self.call, left)
+            except Unavailable as error:
+                raise_if_cancelled()
+                self.last_error = error
+                continue
+            except FailedPrecondition as error:  # it may be temporary, for example while another manager joins
+                self.last_error = error
+                raise
+            if response.done:
+                return response
+            if leader := response.leader.address:
+                self.addresses = list(dict.fromkeys([leader, *self.addresses]))  # the next attempt asks it first
+                raise Unavailable(f"manager {response.leader.node_id} leads")
+            self.last_error = Unavailable("the managers know no leader at the moment; repeat later")
+        raise self.last_error
 
 
 async def _ask(address: str, tls: TlsMaterial, call: _Call, timeout: float) -> pb.RaftMembershipResponse:
