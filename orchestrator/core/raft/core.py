@@ -49,6 +49,23 @@ class _Wait:
         self._core.wait(timeout)
 
 
+def _term_to_adopt(message: pb.RaftMessage) -> int | None:
+    """The term that the receiver must adopt if its own is earlier. None if the message never changes the receiver's term.
+
+    A request for a pre-vote and a granted pre-vote name a future term, which no member has adopted yet.
+    """
+    match message.WhichOneof("kind"):
+        case "request_vote" if not message.request_vote.prevote:
+            return message.request_vote.term
+        case "vote" if not (message.vote.prevote and message.vote.granted):
+            return message.vote.term
+        case "append_entries":
+            return message.append_entries.term
+        case "append_response":
+            return message.append_response.term
+    return None
+
+
 class Core(Quiet):
     """One member of the log, with its state machine and its snapshots. Runs on one thread, in ticks."""
 
@@ -218,31 +235,27 @@ class Core(Quiet):
 
     # ---- messages
 
-    def message_received(self, node_id: str, message: pb.RaftMessage) -> None:  # noqa: C901
-        node = self._node(node_id)
+    def message_received(self, node_id: str, message: pb.RaftMessage) -> None:
+        """Adopts the sender's term if it is later than ours, and passes the message to the handler for its kind."""
+        node, kind = self._node(node_id), message.WhichOneof("kind")
         self._measure(node_id, message)
-        match message.WhichOneof("kind"):
+        if kind in ("request_vote", "check_leader"):
+            self.end_pause()
+        term = _term_to_adopt(message)
+        if term is not None and not self._accept_term(term):
+            return
+        match kind:
             case "request_vote":
-                request = message.request_vote
-                self.end_pause()
-                if request.prevote or self._accept_term(request.term):
-                    self._on_request_vote(node, request)
+                self._on_request_vote(node, message.request_vote)
             case "vote":
-                vote = message.vote
-                # A granted pre-vote names a future term that no member has adopted yet.
-                if (vote.prevote and vote.granted) or self._accept_term(vote.term):
-                    self._on_vote(node, vote)
+                self._on_vote(node, message.vote)
             case "append_entries":
-                if self._accept_term(message.append_entries.term):
-                    self._on_append_entries(node, message.append_entries)
+                self._on_append_entries(node, message.append_entries)
             case "append_response":
-                if self._accept_term(message.append_response.term):
-                    self._on_append_response(node, message.append_response)
+                self._on_append_response(node, message.append_response)
             case "timeout_now":
                 self._on_timeout_now(node, message.timeout_now)
-            case "check_leader":
-                self.end_pause()
-            case unknown:
+            case unknown if unknown != "check_leader":
                 log.warning("a message of kind %s from manager %s was ignored", unknown, node_id)
 
     def _accept_term(self, term: int) -> bool:
