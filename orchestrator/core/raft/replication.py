@@ -198,27 +198,15 @@ class Replication(Elections):
                 held.append(max(progress.snapshot_sent, self.match_index.get(node, 0)) or self.last_index)
         return min(held)
 
-    def _on_append_response(self, node: MemberNode, response: pb.AppendResponse) -> None:  # noqa: C901
+    def _on_append_response(self, node: MemberNode, response: pb.AppendResponse) -> None:
         if self.role is not RaftRole.LEADER or response.term != self.term or node not in self.next_index:
             return
         progress = self.progress.setdefault(node.id, PeerProgress())
-        self.last_response[node] = max(self.last_response[node], self.clock())  # a pause sets it to its end
-        progress.acknowledged = max(progress.acknowledged, response.sequence)
-        if response.disk_full != progress.disk_full:
-            progress.disk_full = response.disk_full
-            log.warning("manager %s %s", node.id, "has no room on its disk" if response.disk_full else "has room again")
-        if response.installing:
-            progress.snapshot_not_before = self.clock() + _SNAPSHOT_RETRY
-            progress.snapshot_sent = response.match_index  # perhaps the previous leader sent it
+        self._record_peer_state(node, progress, response)
         before = self.match_index.get(node, 0)
         sent_up_to = self._settle_batches(progress, response.sequence)
         if response.success:
-            match = self.match_index[node] = max(before, min(response.match_index, self.last_index))
-            if progress.snapshot_sent and match >= progress.snapshot_sent:
-                # Installed. If the log has moved past it meanwhile, the next snapshot may follow at once.
-                progress.snapshot_sent, progress.snapshot_not_before = 0, 0.0
-            if match > before:
-                progress.progressed, progress.resends = self.clock(), max(0, progress.resends - 1)
+            match = self._advance_match_index(node, progress, response.match_index)
             if sent_up_to > match:
                 # The peer's disk is full, so it took only a part. Ask it again with the next heartbeat.
                 self._start_over(node, progress, match + 1)
@@ -228,8 +216,33 @@ class Replication(Elections):
             self.next_index[node] = max(self.next_index[node], match + 1)
         elif response.mismatch and response.sequence > progress.ignore_until:
             self._start_over(node, progress, max(before + 1, min(response.try_next, self.next_index[node])))
-        if not (sent_up_to or response.mismatch):
-            return
+        if sent_up_to or response.mismatch:
+            self._schedule_next_message(node, progress)
+
+    def _record_peer_state(self, node: MemberNode, progress: PeerProgress, response: pb.AppendResponse) -> None:
+        """Records that the peer has responded, whether its disk is full, and whether it is installing a snapshot."""
+        self.last_response[node] = max(self.last_response[node], self.clock())  # a pause sets it to its end
+        progress.acknowledged = max(progress.acknowledged, response.sequence)
+        if response.disk_full != progress.disk_full:
+            progress.disk_full = response.disk_full
+            log.warning("manager %s %s", node.id, "has no room on its disk" if response.disk_full else "has room again")
+        if response.installing:
+            progress.snapshot_not_before = self.clock() + _SNAPSHOT_RETRY
+            progress.snapshot_sent = response.match_index  # perhaps the previous leader sent it
+
+    def _advance_match_index(self, node: MemberNode, progress: PeerProgress, acknowledged: int) -> int:
+        """Records that the peer's log equals ours up to entry `acknowledged`. Returns its match index, which never falls."""
+        before = self.match_index.get(node, 0)
+        match = self.match_index[node] = max(before, min(acknowledged, self.last_index))
+        if progress.snapshot_sent and match >= progress.snapshot_sent:
+            # Installed. If the log has moved past it meanwhile, the next snapshot may follow at once.
+            progress.snapshot_sent, progress.snapshot_not_before = 0, 0.0
+        if match > before:
+            progress.progressed, progress.resends = self.clock(), max(0, progress.resends - 1)
+        return match
+
+    def _schedule_next_message(self, node: MemberNode, progress: PeerProgress) -> None:
+        """Makes the next message due now if the peer lacks entries, or soon if it only lacks the commit index."""
         if self.base_index < self.next_index[node] <= self.last_index:
             self.set_next_heartbeat(0.0)
         elif progress.commit_sent < min(self.commit_index, self.match_index.get(node, 0)):
