@@ -15,12 +15,12 @@ from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.consensus import StateMachine
 from orchestrator.core.raft import membership
+from orchestrator.core.raft.callbacks import Background
 from orchestrator.core.raft.config import CompactionPolicy
 from orchestrator.core.raft.configurations import Configurations
 from orchestrator.core.raft.engine import MemberNode, RaftRole
 from orchestrator.core.raft.proposals import leadership_lost_error
 from orchestrator.core.raft.snapshots import SnapshotFile, SnapshotStore
-from orchestrator.core.raft.surroundings import Background
 
 log = logging.getLogger(__name__)
 

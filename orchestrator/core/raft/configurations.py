@@ -15,11 +15,11 @@ from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.consensus import Committed
 from orchestrator.core.raft import membership
+from orchestrator.core.raft.callbacks import Observer
 from orchestrator.core.raft.engine import MemberNode, RaftRole
 from orchestrator.core.raft.links import Links
 from orchestrator.core.raft.proposals import Proposal, Stage
 from orchestrator.core.raft.replication import Replication
-from orchestrator.core.raft.surroundings import Observer
 
 log = logging.getLogger(__name__)
 

@@ -23,6 +23,7 @@ from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.consensus import Leadership, StateMachine
 from orchestrator.core.raft import membership
+from orchestrator.core.raft.callbacks import Background, Observer
 from orchestrator.core.raft.config import CompactionPolicy, Timings
 from orchestrator.core.raft.engine import MemberNode, RaftRole, use_library_clock
 from orchestrator.core.raft.framing import RESPONSE_KINDS
@@ -31,7 +32,6 @@ from orchestrator.core.raft.links import Links
 from orchestrator.core.raft.quiet import Quiet
 from orchestrator.core.raft.reads import Done, Reads
 from orchestrator.core.raft.snapshots import SnapshotStore
-from orchestrator.core.raft.surroundings import Background, Observer
 
 log = logging.getLogger(__name__)
 

@@ -1,7 +1,7 @@
 """Hands leadership to another voter: on request, before a planned stop, or if the leader's disk is full.
 
 During a handover the leader accepts no commands: they stay queued until it has ended. If the leader's disk has no room
-for a write, the write waits until another member leads, and its caller is redirected there. `room` decides what full
+for a write, the write waits until another member leads, and its caller is redirected there. `full_disks` decides what full
 disks mean.
 """
 
@@ -13,7 +13,7 @@ from typing import Any
 from swarm.basics.errors import FailedPrecondition, NotLeader, SwarmError, Unavailable
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.core.raft import room
+from orchestrator.core.raft import full_disks
 from orchestrator.core.raft.compaction import Compaction
 from orchestrator.core.raft.disk import DiskFull
 from orchestrator.core.raft.engine import MemberNode, RaftRole
@@ -103,7 +103,7 @@ class Handover(Compaction):
 
     def _watch_disks(self) -> None:
         full = self.role is RaftRole.LEADER and any(progress.disk_full for progress in self.progress.values())
-        self.obstacle = room.why_no_majority_can_write(self._voters()) if full else ""
+        self.obstacle = full_disks.why_no_majority_can_write(self._voters()) if full else ""
 
     def _no_room(self, proposal: Proposal, error: DiskFull) -> None:
         """Handles a write for which this leader's disk has no room.
@@ -112,7 +112,7 @@ class Handover(Compaction):
         fails with `error`.
         """
         if self._transfer is None and self.clock() >= self._no_hand_over_before:
-            target = room.successor(self._voters(), self.own_id)
+            target = full_disks.successor(self._voters(), self.own_id)
             if target is not None:
                 log.warning("%s; leadership is handed to manager %s", error, target)
                 self.transfer_leadership(target, self.timings.quorum, lambda _: None)
@@ -124,17 +124,17 @@ class Handover(Compaction):
     def _answer_held(self, *, handed_over: bool) -> None:
         held, self._held = self._held, []
         if held and not handed_over:
-            self._no_hand_over_before = self.clock() + room.RETRY
+            self._no_hand_over_before = self.clock() + full_disks.RETRY
         for proposal, error in held:
             proposal.end(
                 NotLeader("this manager handed leadership over; nothing was written") if handed_over else error
             )
 
-    def _voters(self) -> list[room.Voter]:
+    def _voters(self) -> list[full_disks.Voter]:
         """All voters, with what the leader knows about their disks."""
         answering = self.reachable()
         return [
-            room.Voter(
+            full_disks.Voter(
                 member.node_id,
                 member.address,
                 answers=member.node_id in answering,

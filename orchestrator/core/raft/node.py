@@ -39,9 +39,9 @@ from orchestrator.core.raft.core import Core
 from orchestrator.core.raft.disk import LocalDirectory
 from orchestrator.core.raft.engine import MemberNode
 from orchestrator.core.raft.journal import Journal
+from orchestrator.core.raft.keepalives import Presence
 from orchestrator.core.raft.log_ids import log_id
 from orchestrator.core.raft.mailbox import Mailbox, resolve
-from orchestrator.core.raft.presence import Presence
 from orchestrator.core.raft.proposals import Outcome, Proposal
 from orchestrator.core.raft.recovery import SnapshotSummary, export
 from orchestrator.core.raft.sealing import sealer_from

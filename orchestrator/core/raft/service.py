@@ -18,7 +18,7 @@ from swarm.v1 import raft_pb2 as pb
 from swarm.v1 import raft_pb2_grpc as rpc
 
 from orchestrator.core.raft.framing import RESPONSE_KINDS, Reassembly, frames
-from orchestrator.core.raft.sessions import ResponseQueue
+from orchestrator.core.raft.response_queue import ResponseQueue
 from orchestrator.core.raft.snapshots import file_name
 from orchestrator.core.raft.transport import GrpcLinks, wanted_log
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from swarm.concurrency.timers import aligned
 
-from orchestrator.core.raft.presence import MAX_KEEPALIVE_SECONDS
+from orchestrator.core.raft.keepalives import MAX_KEEPALIVE_SECONDS
 
 INTERVAL = 1.0  # seconds
 CHECKS = round(MAX_KEEPALIVE_SECONDS / INTERVAL)  # they are counted, so a pause of the whole process is no stall

@@ -33,7 +33,7 @@ from swarm.v1 import raft_pb2_grpc as rpc
 from orchestrator.core.raft.engine import MemberNode
 from orchestrator.core.raft.framing import BUNDLE_MESSAGES, RESPONSE_KINDS, Reassembly, frames
 from orchestrator.core.raft.links import Links
-from orchestrator.core.raft.sessions import ResponseQueue
+from orchestrator.core.raft.response_queue import ResponseQueue
 from orchestrator.core.raft.snapshots import SnapshotFile, SnapshotStore
 
 log = logging.getLogger(__name__)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from orchestrator.core.raft.room import Voter, successor, why_no_majority_can_write
+from orchestrator.core.raft.full_disks import Voter, successor, why_no_majority_can_write
 
 
 def voters(states: str) -> list[Voter]:

@@ -4,7 +4,7 @@ import queue
 
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.core.raft.presence import MAX_KEEPALIVE_SECONDS, Presence
+from orchestrator.core.raft.keepalives import MAX_KEEPALIVE_SECONDS, Presence
 from tests.support.clock import ManualClock
 from tests.support.waiting import TIMEOUT, eventually
 
