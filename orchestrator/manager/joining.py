@@ -146,7 +146,7 @@ class Joining:
         """The addresses of the other managers, the most recent first."""
         own = self.consensus.member
         logged = (each.address for each in self.consensus.members() if each.node_id != own.node_id)
-        found = dict.fromkeys((*self.consensus.heard.values(), *self.others, *logged))
+        found = dict.fromkeys((*self.consensus.announced_addresses.values(), *self.others, *logged))
         return [address for address in found if address != own.address]
 
     async def _ask(self) -> None:

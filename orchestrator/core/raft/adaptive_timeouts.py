@@ -48,12 +48,14 @@ class AdaptiveTimings:
 
     def __init__(self, usual: Timings) -> None:
         self.timings = self._usual = usual
-        self.longest = usual.slower(MAXIMUM_FACTOR)  # for silent members whose processes live (see `swarm.rpc.probe`)
+        self.longest = usual.scaled_by(
+            MAXIMUM_FACTOR
+        )  # for silent members whose processes live (see `swarm.rpc.probe`)
         self.delay = 0.0
         self._times: dict[str, ResponseTimes] = {}
         self._factor = 1
 
-    def answered(self, node_id: str, seconds: float, now: float) -> None:
+    def record_response_time(self, node_id: str, seconds: float, now: float) -> None:
         """Records that a member responded `seconds` after the request."""
         times = self._times.setdefault(node_id, ResponseTimes(self.delay))
         times.add(seconds, now, self.timings.heartbeat)
@@ -74,5 +76,5 @@ class AdaptiveTimings:
         factor = min(MAXIMUM_FACTOR, max(1, math.ceil(self.delay / self._usual.heartbeat)))
         if factor == self._factor:
             return False
-        self._factor, self.timings = factor, self._usual.slower(factor)
+        self._factor, self.timings = factor, self._usual.scaled_by(factor)
         return True

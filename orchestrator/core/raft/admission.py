@@ -46,7 +46,7 @@ async def join_cluster(
     already serve its cluster port with `RaftNode.register`. After `timeout` seconds it raises the last error: Unavailable, or
     FailedPrecondition if the managers refuse it. The call may be repeated safely.
     """
-    response = await _ask_leader(
+    response = await _call_leader(
         addresses,
         tls,
         lambda stub, left: stub.Join(
@@ -59,16 +59,18 @@ async def join_cluster(
 
 async def leave_cluster(addresses: Iterable[str], tls: TlsMaterial, timeout: float) -> None:
     """Removes the member that owns the certificate `tls` from the log."""
-    await _ask_leader(addresses, tls, lambda stub, left: stub.Leave(pb.RaftLeaveRequest(), timeout=left), timeout)
+    await _call_leader(addresses, tls, lambda stub, left: stub.Leave(pb.RaftLeaveRequest(), timeout=left), timeout)
 
 
 async def supported_level(address: str, tls: TlsMaterial, timeout: float) -> int:
     """The feature level that the manager at `address` supports. Raises Unavailable."""
-    response = await _ask(address, tls, lambda stub, left: stub.List(pb.RaftListRequest(), timeout=left), timeout)
+    response = await _call_manager(
+        address, tls, lambda stub, left: stub.List(pb.RaftListRequest(), timeout=left), timeout
+    )
     return max(1, response.feature_level)
 
 
-async def _ask_leader(
+async def _call_leader(
     addresses: Iterable[str], tls: TlsMaterial, call: _Call, timeout: float
 ) -> pb.RaftMembershipResponse:
     """Asks each manager in turn, follows redirects to the leader, and retries until the deadline."""
@@ -109,7 +111,7 @@ class _LeaderRequest:
             if left <= 0:
                 break
             try:
-                response = await _ask(address, self.tls, self.call, left)
+                response = await _call_manager(address, self.tls, self.call, left)
             except Unavailable as error:
                 raise_if_cancelled()
                 self.last_error = error
@@ -126,7 +128,7 @@ class _LeaderRequest:
         raise self.last_error
 
 
-async def _ask(address: str, tls: TlsMaterial, call: _Call, timeout: float) -> pb.RaftMembershipResponse:
+async def _call_manager(address: str, tls: TlsMaterial, call: _Call, timeout: float) -> pb.RaftMembershipResponse:
     async with open_channel(address, tls, _ANY_MANAGER) as channel:
         try:
             return await call(rpc.RaftMembershipStub(channel), timeout)
@@ -146,7 +148,7 @@ class MembershipNode(Protocol):
 
     def members(self) -> Sequence[Member]: ...
 
-    def heard_from(self, member: Member) -> None: ...
+    def try_announced_address(self, member: Member) -> None: ...
 
     async def add_member(self, member: Member, *, timeout: float) -> None: ...
 
@@ -157,7 +159,7 @@ class MembershipService(rpc.RaftMembershipServicer):
     """Lets managers join and leave. Runs on the manager's server; followers respond with the leader's address."""
 
     def __init__(self, node: MembershipNode) -> None:
-        self._node = node
+        self._member_node = node
 
     async def Join(
         self, request: pb.RaftJoinRequest, context: grpc.aio.ServicerContext[Any, Any]
@@ -165,51 +167,51 @@ class MembershipService(rpc.RaftMembershipServicer):
         """Adds the caller."""
         if not request.address.rpartition(":")[0]:
             raise InvalidArgument(f"{request.address!r} is not an address of the form HOST:PORT")
-        supported, required = max(1, request.feature_level), self._node.config.required_level()
+        supported, required = max(1, request.feature_level), self._member_node.config.required_level()
         if supported < required:
             raise FailedPrecondition(
                 f"the swarm is at feature level {required}, this manager supports up to {supported}; update it"
             )
-        member = Member(_caller(context), request.address, request.log_id)
-        self._node.heard_from(member)
+        member = Member(_authenticated_caller_id(context), request.address, request.log_id)
+        self._member_node.try_announced_address(member)
 
         async def add() -> None:
-            if reason := self._node.config.why_unwanted(member.node_id):
+            if reason := self._member_node.config.why_unwanted(member.node_id):
                 raise FailedPrecondition(f"manager {member.node_id} may not join the log, because {reason}")
-            await self._node.add_member(member, timeout=_CHANGE_TIMEOUT)
+            await self._member_node.add_member(member, timeout=_CHANGE_TIMEOUT)
 
-        return await self._on_leader(add)
+        return await self._run_if_leader(add)
 
     async def Leave(
         self, request: pb.RaftLeaveRequest, context: grpc.aio.ServicerContext[Any, Any]
     ) -> pb.RaftMembershipResponse:
         """Removes the caller."""
-        caller = _caller(context)
+        caller = _authenticated_caller_id(context)
 
         async def remove() -> None:
-            if any(member.node_id == caller for member in self._node.members()):
-                await self._node.remove_member(caller, timeout=_CHANGE_TIMEOUT)
+            if any(member.node_id == caller for member in self._member_node.members()):
+                await self._member_node.remove_member(caller, timeout=_CHANGE_TIMEOUT)
 
-        return await self._on_leader(remove)
+        return await self._run_if_leader(remove)
 
     async def List(
         self, request: pb.RaftListRequest, context: grpc.aio.ServicerContext[Any, Any]
     ) -> pb.RaftMembershipResponse:
         """The members as this manager knows them."""
-        return self._response(done=True)
+        return self._build_response(done=True)
 
-    async def _on_leader(self, action: Callable[[], Awaitable[None]]) -> pb.RaftMembershipResponse:
-        if not self._node.leadership().ready:
-            return self._response(done=False)
+    async def _run_if_leader(self, action: Callable[[], Awaitable[None]]) -> pb.RaftMembershipResponse:
+        if not self._member_node.leadership().ready:
+            return self._build_response(done=False)
         await action()
-        return self._response(done=True)
+        return self._build_response(done=True)
 
-    def _response(self, *, done: bool) -> pb.RaftMembershipResponse:
-        leadership, members = self._node.leadership(), self._node.members()
+    def _build_response(self, *, done: bool) -> pb.RaftMembershipResponse:
+        leadership, members = self._member_node.leadership(), self._member_node.members()
         response = pb.RaftMembershipResponse(
             done=done,
             members=[pb.RaftMember(node_id=m.node_id, address=m.address) for m in members],
-            feature_level=self._node.config.feature_level,
+            feature_level=self._member_node.config.feature_level,
         )
         for member in members:
             if member.node_id == leadership.leader_id and not leadership.is_leader:
@@ -217,5 +219,5 @@ class MembershipService(rpc.RaftMembershipServicer):
         return response
 
 
-def _caller(context: grpc.aio.ServicerContext[Any, Any]) -> str:
+def _authenticated_caller_id(context: grpc.aio.ServicerContext[Any, Any]) -> str:
     return peer_from_auth_context(context.auth_context()).name

@@ -37,7 +37,7 @@ class Commands(Handover):
 
     # ---- implemented by subclasses
 
-    def _sync(self) -> None:
+    def _sync_journal(self) -> None:
         raise NotImplementedError
 
     # ---- appending
@@ -45,7 +45,7 @@ class Commands(Handover):
     def propose(self, proposal: Proposal) -> None:
         """Queues a proposal. May be called from any thread."""
         self._applyCommand(bytes([REGULAR]) + proposal.command, proposal)
-        self.links.post(_nothing)
+        self.links.post(_wake_tick_thread)
 
     def _checkCommandsToApply(self) -> None:
         """Takes the queued commands, a bounded number per tick.
@@ -59,33 +59,33 @@ class Commands(Handover):
                 command, proposal = commands.get_nowait()
             except queue.Empty:
                 return
-            self._take_command(command, proposal)
+            self._append_or_refuse(command, proposal)
             taken += len(command)
             if taken > _TAKE_BYTES_PER_TICK:
                 break
-        self.links.post(_nothing)  # wake the next tick: the queue may hold more
+        self.links.post(_wake_tick_thread)  # wake the next tick: the queue may hold more
 
-    def _take_command(self, command: bytes, proposal: Proposal) -> None:
+    def _append_or_refuse(self, command: bytes, proposal: Proposal) -> None:
         if self.role is not RaftRole.LEADER:
             leader = self.leader_node
             where = f"manager {leader.id} does" if leader is not None else "no leader is known at the moment"
             proposal.end(NotLeader(f"this manager does not lead, {where}; nothing was written, repeat it"))
-        elif self.obstacle:
-            proposal.end(DiskFull(f"{self.obstacle}; nothing was written"))
+        elif self.full_disk_reason:
+            proposal.end(DiskFull(f"{self.full_disk_reason}; nothing was written"))
         else:
             try:
                 self.journal.reserve(len(command))
             except DiskFull as error:
-                self._no_room(proposal, error)
+                self._hand_over_or_refuse_write(proposal, error)
             else:
-                self._append(command, proposal)
+                self._append_proposal(command, proposal)
 
-    def _append(self, command: bytes, proposal: Proposal) -> bool:
+    def _append_proposal(self, command: bytes, proposal: Proposal) -> bool:
         if not proposal.begin():
             return False
         proposal.index = self.last_index + 1
         self.journal.add(command, proposal.index, self.term)
-        self.waiting()[proposal.index].append((self.term, proposal))
+        self.waiting_proposals()[proposal.index].append((self.term, proposal))
         return True
 
     def logged_commands(self) -> Iterator[bytes]:
@@ -102,23 +102,23 @@ class Commands(Handover):
         """
         if self.role is not RaftRole.LEADER:
             # Respond before applying: the leader and its client wait for this response, but nothing waits for the apply.
-            self._sync()
-            self._release_responses()
+            self._sync_journal()
+            self._send_queued_responses()
         end, room = min(self.commit_index, self.applied_index() + _APPLY_PER_TICK), _APPLY_BYTES_PER_TICK
         while not self.is_installing() and self.applied_index() < end and room > 0:
             index = self.applied_index() + 1
             entry = self.entry(index)
             if entry is None:
                 raise InternalError(f"entry {index} is committed but not in the log")
-            outcome = self._apply(entry[0], index)
+            outcome = self._apply_entry(entry[0], index)
             self.set_applied_index(index)
             room -= len(entry[0])
-            for term, proposal in self.waiting().pop(index, ()):
+            for term, proposal in self.waiting_proposals().pop(index, ()):
                 proposal.end(outcome if term == entry[2] else overwritten_error())
         self._expire_proposals()
         return False
 
-    def _apply(self, command: bytes, index: int) -> Committed | SwarmError:
+    def _apply_entry(self, command: bytes, index: int) -> Committed | SwarmError:
         kind = command[0]
         if kind == REGULAR:
             return self._apply_command(command[1:], index)
@@ -147,12 +147,12 @@ class Commands(Handover):
 
     def _expire_proposals(self) -> None:
         """Fails the proposals that still wait after this member lost the leadership, once their deadline has passed."""
-        if self.role is RaftRole.LEADER or not self.waiting():
+        if self.role is RaftRole.LEADER or not self.waiting_proposals():
             return
         now = self.clock()
-        for index, waiting in list(self.waiting().items()):
+        for index, waiting in list(self.waiting_proposals().items()):
             if all(proposal.deadline <= now for _, proposal in waiting):
-                for _, proposal in self.waiting().pop(index):
+                for _, proposal in self.waiting_proposals().pop(index):
                     proposal.end(leadership_lost_error())
 
     def _shorten_proposal_deadlines(self) -> None:
@@ -161,19 +161,19 @@ class Commands(Handover):
         After losing the leadership, this member waits only that long to learn whether they were committed.
         """
         until = self.clock() + self.timings.outcome_timeout
-        for waiting in self.waiting().values():
+        for waiting in self.waiting_proposals().values():
             for _, proposal in waiting:
                 proposal.deadline = min(proposal.deadline, until)
 
-    def _end_commands(self) -> None:
-        self._answer_held(handed_over=False)
-        for waiting in list(self.waiting().values()):
+    def _fail_all_proposals(self) -> None:
+        self._fail_held_writes(handed_over=False)
+        for waiting in list(self.waiting_proposals().values()):
             for _, proposal in waiting:
                 proposal.end(leadership_lost_error())
-        self.waiting().clear()
-        self._fail_queued()
+        self.waiting_proposals().clear()
+        self._fail_queued_proposals()
 
-    def _fail_queued(self) -> None:
+    def _fail_queued_proposals(self) -> None:
         while True:
             try:
                 _, proposal = self.command_queue().get_nowait()
@@ -182,5 +182,5 @@ class Commands(Handover):
             proposal.end(Unavailable("this manager stops; nothing was written, repeat it"))
 
 
-def _nothing() -> None:
+def _wake_tick_thread() -> None:
     """Wakes the tick thread."""

@@ -41,7 +41,7 @@ class Compaction(Configurations):
         self._snapshot_busy = False
         self._snapshot_not_before = float("-inf")
         self._kept_bytes = 0  # size of the log after the last compaction
-        self._checked = float("-inf"), 0  # when `_is_quiet` last checked, and the size of the log then
+        self._checked = float("-inf"), 0  # when `_is_log_quiet` last checked, and the size of the log then
         self._installing: pb.RaftSnapshotOffer | None = None
         super().__init__(*arguments)
 
@@ -50,12 +50,12 @@ class Compaction(Configurations):
     def _accept_term(self, term: int) -> bool:
         raise NotImplementedError
 
-    def _node(self, node_id: str) -> MemberNode:
+    def _member_node(self, node_id: str) -> MemberNode:
         raise NotImplementedError
 
     # ---- taking
 
-    def installing(self) -> int | None:
+    def installing_index(self) -> int | None:
         return self._installing.index if self._installing is not None else None
 
     def start_snapshot_transfer(self, node_id: str, snapshot: SnapshotFile) -> bool:
@@ -69,11 +69,11 @@ class Compaction(Configurations):
         grown = self.applied_index() - covered
         added = self.journal.bytes_in_memory - self._kept_bytes
         if grown > 0 and (
-            self.compaction.is_due(grown, added) or (added >= self.compaction.quiet_bytes and self._is_quiet())
+            self.compaction.is_due(grown, added) or (added >= self.compaction.quiet_bytes and self._is_log_quiet())
         ):
             self.take_snapshot()
 
-    def _is_quiet(self) -> bool:
+    def _is_log_quiet(self) -> bool:
         (then, before), (seconds, growth) = self._checked, _QUIET
         if self.clock() < then + seconds:
             return False
@@ -82,38 +82,38 @@ class Compaction(Configurations):
 
     def take_snapshot(self, done: Callable[[SwarmError | None], None] | None = None) -> None:
         """Stores the applied state in the background."""
-        index, term, configuration, produce = self.view()
+        index, term, configuration, produce = self.capture_applied_state()
         self._snapshot_busy, began = True, self.clock()
 
-        def work() -> SnapshotFile:
+        def write() -> SnapshotFile:
             snapshot = self.snapshots.write(index, term, configuration, produce())
             self.snapshots.remove_older(index)
             return snapshot
 
-        def stored(snapshot: Any, error: Exception | None) -> None:
+        def on_written(snapshot: Any, error: Exception | None) -> None:
             self._snapshot_busy = False
             self._checked = self.clock() + _QUIET_COOLDOWN * (self.clock() - began), 0
             if error is not None:
                 log.warning("the snapshot at entry %d could not be stored; will retry: %s", index, error)
                 self._snapshot_not_before = self.clock() + _RETRY
             elif self.snapshot is None or snapshot.index > self.snapshot.index:
-                self._compact(snapshot)
+                self._compact_log(snapshot)
             if done is not None:
                 done(error if isinstance(error, SwarmError) else None)
 
-        self._background(work, stored)
+        self._background(write, on_written)
 
-    def view(self) -> tuple[int, int, pb.RaftConfiguration, Callable[[], Iterable[bytes]]]:
+    def capture_applied_state(self) -> tuple[int, int, pb.RaftConfiguration, Callable[[], Iterable[bytes]]]:
         """The applied state as it is now: index, term, configuration, and a function that yields the state's bytes."""
         index = self.applied_index()
         entry = self.entry(index)
         assert entry is not None
-        return index, entry[2], self.history.at(index), self.machine.capture()
+        return index, entry[2], self.history.in_force_at(index), self.machine.capture()
 
-    def _compact(self, snapshot: SnapshotFile) -> None:
+    def _compact_log(self, snapshot: SnapshotFile) -> None:
         """Drops entries that the durable snapshot covers, but keeps some so that slow members need no snapshot."""
         self.snapshot = snapshot
-        self.history.compacted(snapshot.index)
+        self.history.compact_up_to(snapshot.index)
         keep_from, kept_bytes = snapshot.index, 0
         keep_entries = self.compaction.chosen_keep_entries() or self.compaction.keep_entries
         while keep_from > self.base_index and snapshot.index - keep_from < keep_entries:
@@ -141,27 +141,27 @@ class Compaction(Configurations):
         """
         if not self._accept_term(offer.term) or offer.term < self.term or self.is_installing():
             return
-        self._heard_leader(self._node(node_id))
+        self._follow_leader(self._member_node(node_id))
         if offer.index <= self.applied_index():
             self._acknowledge_snapshot(self.applied_index())
             return
         self._installing = offer
 
-        def work() -> SnapshotFile:
-            snapshot = self.snapshots.received(name)
+        def restore() -> SnapshotFile:
+            snapshot = self.snapshots.verify_received(name)
             self.machine.restore(snapshot.index, self.snapshots.chunks(snapshot))
             self.snapshots.remove_older(snapshot.index)
             return snapshot
 
-        def installed(snapshot: Any, error: Exception | None) -> None:
+        def on_restored(snapshot: Any, error: Exception | None) -> None:
             self._installing = None
             if error is not None:
                 raise InternalError(f"the snapshot of manager {node_id} could not be installed: {error}") from error
-            self._installed(snapshot)
+            self._finish_installing(snapshot)
 
-        self._background(work, installed)
+        self._background(restore, on_restored)
 
-    def _installed(self, snapshot: SnapshotFile) -> None:
+    def _finish_installing(self, snapshot: SnapshotFile) -> None:
         self.snapshot = snapshot
         ours = self.entry(snapshot.index)
         if ours is None or ours[2] != snapshot.term:
@@ -169,8 +169,8 @@ class Compaction(Configurations):
             self.history = membership.ConfigurationHistory(snapshot.index, snapshot.configuration)
         self.set_applied_index(snapshot.index)
         self.set_commit_index(max(self.commit_index, snapshot.index))
-        for index in [known for known in self.waiting() if known <= snapshot.index]:
-            for _, proposal in self.waiting().pop(index):
+        for index in [known for known in self.waiting_proposals() if known <= snapshot.index]:
+            for _, proposal in self.waiting_proposals().pop(index):
                 proposal.end(leadership_lost_error())
         self._kept_bytes = self.journal.bytes_in_memory
         self._adopt_configuration()
@@ -181,4 +181,4 @@ class Compaction(Configurations):
         if self.leader_node is not None and self.role is RaftRole.FOLLOWER:
             full = self._is_disk_full()
             response = pb.AppendResponse(term=self.term, success=True, match_index=index, disk_full=full)
-            self._respond(self.leader_node, response)
+            self._queue_response(self.leader_node, response)

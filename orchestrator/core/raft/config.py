@@ -43,7 +43,7 @@ class Timings:
         if not self.heartbeat * 3 < self.election_min < self.election_max:
             raise ValueError("the election timeout must be longer than three heartbeats, and a range")
 
-    def slower(self, factor: float) -> Timings:
+    def scaled_by(self, factor: float) -> Timings:
         """All timings but `quiet`, multiplied by `factor`. Slow managers pause briefly, so that they measure often."""
         scaled = {each.name: getattr(self, each.name) * factor for each in fields(self)}
         return replace(Timings(**scaled), quiet=self.quiet, quiet_periods=self.quiet_periods if factor == 1 else 1)

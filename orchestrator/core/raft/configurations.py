@@ -40,11 +40,11 @@ class Configurations(Replication):
 
     # ---- implemented by subclasses
 
-    def _is_ready(self) -> bool:
+    def _is_ready_leader(self) -> bool:
         """Whether this member leads and has applied an entry of its own term."""
         raise NotImplementedError
 
-    def _append(self, command: bytes, proposal: Proposal) -> bool:
+    def _append_proposal(self, command: bytes, proposal: Proposal) -> bool:
         """Appends the command to the log. False if the caller has given up."""
         raise NotImplementedError
 
@@ -53,14 +53,14 @@ class Configurations(Replication):
     def change_configuration(self, change: Change, proposal: Proposal) -> None:
         """Appends the configuration that `change` makes of the current one, unless another change is under way."""
         try:
-            self._begin_change(change, proposal)
+            self._append_configuration(change, proposal)
         except SwarmError as error:
             proposal.end(error)
 
-    def _begin_change(self, change: Change, proposal: Proposal) -> None:
+    def _append_configuration(self, change: Change, proposal: Proposal) -> None:
         if self.role is not RaftRole.LEADER:
             raise Unavailable("this manager does not lead; nothing was changed, repeat it")
-        if not self._is_ready() or self.history.current_index > self.commit_index:
+        if not self._is_ready_leader() or self.history.current_index > self.commit_index:
             raise FailedPrecondition("another change of the managers is under way; repeat it when that has ended")
         changed = change(self.history.current)
         if changed == self.history.current:
@@ -71,7 +71,7 @@ class Configurations(Replication):
             raise FailedPrecondition("a leader cannot remove itself; it hands leadership over first")
         command = membership.encode(changed)
         self.journal.reserve(len(command))
-        if self._append(command, proposal):
+        if self._append_proposal(command, proposal):
             self.configuration_appended(self.last_index, changed)
 
     def _promote_learners(self) -> None:
@@ -80,19 +80,21 @@ class Configurations(Replication):
         The learner must hold the log entry that added it, because a member votes only if its own configuration lists
         it.
         """
-        if not self._is_ready() or self.history.current_index > self.commit_index:
+        if not self._is_ready_leader() or self.history.current_index > self.commit_index:
             return
         for node in sorted(self.learner_nodes, key=lambda node: str(node.id)):
             match = self.match_index.get(node, 0)
             if node in self.connected and match >= max(self.history.current_index, self.last_index - _PROMOTION_LAG):
                 proposal = Proposal(b"", float("inf"), lambda _: None)
-                self.change_configuration(lambda now, node=node: membership.with_vote(now, node.id), proposal)  # type: ignore[misc]
+                self.change_configuration(
+                    lambda now, node=node: membership.with_learner_promoted(now, node.id), proposal
+                )  # type: ignore[misc]
                 if proposal.stage is Stage.APPENDED:
                     log.info("manager %s has caught up and becomes a voter", node.id)
                 return
 
     def configuration_appended(self, index: int, configuration: pb.RaftConfiguration) -> None:
-        self.history.appended(index, configuration)
+        self.history.add(index, configuration)
         self._adopt_configuration()
 
     def log_truncated(self, index: int) -> None:
@@ -101,7 +103,7 @@ class Configurations(Replication):
         Proposals for these entries keep waiting: another member may still hold the entries, and commit them as a later
         leader. Only another committed entry at the same index proves that a proposal was not written.
         """
-        self.history.truncated(index)
+        self.history.truncate_from(index)
         self._adopt_configuration()
 
     def _adopt_configuration(self) -> None:
@@ -112,14 +114,14 @@ class Configurations(Replication):
             entry = wanted.get(node.id)
             same_log = entry is not None and membership.is_same_log(entry.log_id, node.log_id)
             if entry is None or entry.address != node.address or not same_log:
-                self._drop(node)
+                self._remove_peer(node)
         for node_id, entry in sorted(wanted.items()):
-            self._include(node_id, entry)
+            self._add_or_update_peer(node_id, entry)
         if configuration != self.configuration_published:
             self.configuration_published = configuration
             self._observer.configuration_changed(configuration)
 
-    def _drop(self, node: MemberNode) -> None:
+    def _remove_peer(self, node: MemberNode) -> None:
         self.voter_nodes.discard(node)
         self.learner_nodes.discard(node)
         self.connected.discard(node)
@@ -128,7 +130,7 @@ class Configurations(Replication):
             known.pop(node, None)
         self.links.disconnect(node.id)
 
-    def _include(self, node_id: str, entry: pb.RaftMember) -> None:
+    def _add_or_update_peer(self, node_id: str, entry: pb.RaftMember) -> None:
         node = next((known for known in self.peers() if known.id == node_id), None)
         if node is None:
             node = MemberNode(node_id, entry.address, entry.log_id)
@@ -143,7 +145,7 @@ class Configurations(Replication):
         other.discard(node)
         group.add(node)
 
-    def reachable(self) -> frozenset[str]:
+    def recently_responding_ids(self) -> frozenset[str]:
         """The ids of this leader and of the members that responded to it recently.
 
         It reads a copy of the response times, because the event loop calls it while the tick thread runs.

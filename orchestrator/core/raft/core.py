@@ -29,8 +29,8 @@ from orchestrator.core.raft.engine import MemberNode, RaftRole, use_library_cloc
 from orchestrator.core.raft.framing import RESPONSE_KINDS
 from orchestrator.core.raft.journal import Journal
 from orchestrator.core.raft.links import Links
-from orchestrator.core.raft.quiet import Quiet
-from orchestrator.core.raft.reads import Done, Reads
+from orchestrator.core.raft.quiet import HeartbeatPauses
+from orchestrator.core.raft.reads import Done, PendingReads
 from orchestrator.core.raft.snapshots import SnapshotStore
 
 log = logging.getLogger(__name__)
@@ -39,7 +39,7 @@ _LONGEST_WAIT = 0.1  # seconds, except in a pause of the heartbeats
 _RESPONSE_WINDOW = 2000  # milliseconds; older requests were probably left without a response
 
 
-class _Wait:
+class _EventPoller:
     """Replaces the library's socket poller: the end of a tick waits here."""
 
     def __init__(self, core: Core) -> None:
@@ -66,7 +66,7 @@ def _term_to_adopt(message: pb.RaftMessage) -> int | None:
     return None
 
 
-class Core(Quiet):
+class Core(HeartbeatPauses):
     """One member of the log, with its state machine and its snapshots. Runs on one thread, in ticks."""
 
     def __init__(
@@ -96,7 +96,7 @@ class Core(Quiet):
         self.compaction = compaction
         self._background = background
         self._observer = observer
-        self._reads = Reads()
+        self._reads = PendingReads()
         self._applied_alone: int | None = None
         self._last_sent = 0  # the last log index when entries were last sent
         self._published: Leadership | None = None
@@ -104,27 +104,27 @@ class Core(Quiet):
         self.snapshot = snapshots.newest()
         if self.snapshot is not None:
             found = self.snapshot
-            journal.align(found.index, found.term, found.configuration, compaction.keep_entries)
+            journal.align_with_snapshot(found.index, found.term, found.configuration, compaction.keep_entries)
             machine.restore(found.index, snapshots.chunks(found))
-        self.history = self._read_history(journal)
+        self.history = self._read_configuration_history(journal)
         super().__init__(own, journal, links, timings, clock, rng, queue_size)
         journal.sync()
         self.set_applied_index(self.snapshot.index if self.snapshot else self.base_index)
         self.set_commit_index(max(self.commit_index, self.applied_index()))
         self._kept_bytes = sum(len(command) for command, index, _ in journal[:] if index <= self.applied_index())
-        self._poller = _Wait(self)
+        self._poller = _EventPoller(self)
         links.receiver = self
         self.addOnTickCallback(self._end_of_tick)
         self._adopt_configuration()
         if membership.voters(self.history.current) == {own.id}:
             self.election_deadline = 0.0  # there is no other voter to wait for
 
-    def _read_history(self, journal: Journal) -> membership.ConfigurationHistory:
+    def _read_configuration_history(self, journal: Journal) -> membership.ConfigurationHistory:
         start = self.snapshot.index if self.snapshot else journal[0][1]
         history = membership.ConfigurationHistory(start, journal.base_configuration)
         for command, index, _ in journal[:]:
             if index > start and (configuration := membership.decode(command)) is not None:
-                history.appended(index, configuration)
+                history.add(index, configuration)
         return history
 
     # ---- the tick
@@ -133,9 +133,9 @@ class Core(Quiet):
         """Runs one tick, then waits for events for at most `wait` seconds."""
         with use_library_clock(self.clock):
             self.links.deliver(0)
-            self._decide_election(self.clock())
+            self._check_quorum_or_start_election(self.clock())
             if self.role is RaftRole.LEADER and not self.voter_nodes:
-                self._sync()  # a single voter commits alone, so its entries must be durable first
+                self._sync_journal()  # a single voter commits alone, so its entries must be durable first
             self.doTick(wait)
 
     def wait(self, longest: float) -> None:
@@ -144,7 +144,7 @@ class Core(Quiet):
         due = min(self.next_heartbeat(), self.commit_due_at) if self.role is RaftRole.LEADER else self.election_deadline
         alone_behind = self.role is RaftRole.LEADER and not self.voter_nodes and self.commit_index < self.last_index
         may_apply = self.applied_index() < self.commit_index and not self.is_installing()
-        may_ask = self._reads.waiting and self._is_ready()
+        may_ask = self._reads.has_new_reads and self._is_ready_leader()
         if alone_behind or may_apply or may_ask or self.journal.dirty:
             due = now
         pause = 0.0 if self.is_handing_over() else self.paused_until - now
@@ -154,19 +154,19 @@ class Core(Quiet):
 
     def _end_of_tick(self) -> None:
         if self.role is RaftRole.LEADER:
-            self._lead()
+            self._send_due_messages()
         else:
-            self._reads.fail()
-        self._sync()
-        self._release_responses()
+            self._reads.fail_all()
+        self._sync_journal()
+        self._send_queued_responses()
         if self.role is RaftRole.LEADER:
-            self._reads.settle(self._majority_acknowledged_sequence(), self.applied_index())
-        self._applied_alone = self.applied_index() if self._is_ready() and not self.voter_nodes else None
-        self._watch_disks()
-        self._watch_transfer()
-        self._publish()
+            self._reads.answer_confirmed(self._majority_acknowledged_sequence(), self.applied_index())
+        self._applied_alone = self.applied_index() if self._is_ready_leader() and not self.voter_nodes else None
+        self._update_full_disk_reason()
+        self._advance_handover()
+        self._publish_leadership()
 
-    def _sync(self) -> None:
+    def _sync_journal(self) -> None:
         """Syncs the journal. The observer can notify the other members meanwhile that this one is alive."""
         if not self.journal.dirty:
             return
@@ -185,9 +185,9 @@ class Core(Quiet):
         finally:
             self._observer.disk_sync_ended()
 
-    def _lead(self) -> None:
-        if self._reads.waiting and self._is_ready():
-            self._reads.ask(self.sequence + 1, self.commit_index)
+    def _send_due_messages(self) -> None:
+        if self._reads.has_new_reads and self._is_ready_leader():
+            self._reads.request_confirmation(self.sequence + 1, self.commit_index)
             self._SyncObj__sendAppendEntries()
         self._promote_learners()
         if self.last_index != self._last_sent or self._is_commit_due():
@@ -205,20 +205,20 @@ class Core(Quiet):
         progress = self.progress.get(node.id)
         return progress.acknowledged if progress else 0
 
-    def _is_ready(self) -> bool:
-        own_entry = self.own_entry_index()
+    def _is_ready_leader(self) -> bool:
+        own_entry = self.no_op_entry_index()
         return self.role is RaftRole.LEADER and own_entry is not None and self.applied_index() >= own_entry
 
     def is_current(self) -> bool:
         """Whether this member keeps up with a leader, or leads and is ready. See `Consensus.is_current`."""
         start = self.current_from
-        return self._is_ready() or (start is not None and self.applied_index() >= start)
+        return self._is_ready_leader() or (start is not None and self.applied_index() >= start)
 
-    def refuses_entries(self) -> bool:
+    def is_follower_with_full_disk(self) -> bool:
         """Whether this follower falls behind, because its disk is full."""
         return self.role is RaftRole.FOLLOWER and self._no_room_for is not None
 
-    def _publish(self) -> None:
+    def _publish_leadership(self) -> None:
         leader = self.leader_node
         if leader is None:
             self.current_from = None
@@ -226,7 +226,7 @@ class Core(Quiet):
             self.term,
             leader.id if leader is not None else "",
             self.role is RaftRole.LEADER,
-            self._is_ready(),
+            self._is_ready_leader(),
             removed=self.is_removed and leader is None,
         )
         if now != self._published:
@@ -237,8 +237,8 @@ class Core(Quiet):
 
     def message_received(self, node_id: str, message: pb.RaftMessage) -> None:
         """Adopts the sender's term if it is later than ours, and passes the message to the handler for its kind."""
-        node, kind = self._node(node_id), message.WhichOneof("kind")
-        self._measure(node_id, message)
+        node, kind = self._member_node(node_id), message.WhichOneof("kind")
+        self._measure_delays(node_id, message)
         if kind in ("request_vote", "check_leader"):
             self.end_pause()
         term = _term_to_adopt(message)
@@ -264,7 +264,7 @@ class Core(Quiet):
         Returns False if the disk has no room to store it. The caller then drops the message.
         """
         if term > self.term:
-            if not self.journal.has_margin():
+            if not self.journal.has_room_for_vote():
                 return False
             self._adopt_term(term)
         return True
@@ -279,27 +279,27 @@ class Core(Quiet):
             message.answered = self._asked.pop(node_id, 0)
         return self.links.transmit(node_id, message)
 
-    def _measure(self, node_id: str, message: pb.RaftMessage) -> None:
+    def _measure_delays(self, node_id: str, message: pb.RaftMessage) -> None:
         """Updates the measured delays from a message."""
         now = self.clock()
         # One response may serve several requests: measure the oldest, but forget it if no response came for a while.
         waits = message.sent - _RESPONSE_WINDOW < self._asked.get(node_id, 0) <= message.sent
         if message.answered:
-            self.adaptive.answered(node_id, now - message.answered / 1000, now)
+            self.adaptive.record_response_time(node_id, now - message.answered / 1000, now)
         elif message.WhichOneof("kind") not in RESPONSE_KINDS and not waits:
             self._asked[node_id] = message.sent
         if message.WhichOneof("kind") == "append_entries" and message.sent and message.append_entries.term >= self.term:
             self.adaptive.adopt_leader_delay(message.delay / 1000)
             self.adjust_timings()
 
-    def _node(self, node_id: str) -> MemberNode:
+    def _member_node(self, node_id: str) -> MemberNode:
         for node in self.peers():
             if node.id == node_id:
                 return node
         return MemberNode(node_id)
 
     def link_up(self, node_id: str) -> None:
-        node = self._node(node_id)
+        node = self._member_node(node_id)
         if node in self.voter_nodes or node in self.learner_nodes:
             self.connected.add(node)
             self._resend_in_flight(node_id)
@@ -309,48 +309,48 @@ class Core(Quiet):
     def link_down(self, node_id: str) -> None:
         self.connected.discard(MemberNode(node_id))
         self._resend_in_flight(node_id)
-        self.peer_gone(node_id)
+        self.peer_disconnected(node_id)
         self.end_pause()
 
-    def peer_alive(self, node_id: str) -> None:
+    def peer_is_sending(self, node_id: str) -> None:
         """Restarts the election timeout when a part of a large message arrives from the leader.
 
         The leader's real heartbeats are queued behind that message.
         """
         if self.leader_node is not None and self.leader_node.id == node_id and self.role is RaftRole.FOLLOWER:
-            self._heard_leader(self.leader_node)
+            self._follow_leader(self.leader_node)
 
-    def peer_reading(self, node_id: str) -> None:
+    def peer_is_reading(self, node_id: str) -> None:
         """Refreshes a peer's response time while it reads a large message, so that this leader keeps its quorum.
 
         The peer cannot answer before it has all of the message. Commits and reads still need its real response.
         """
-        node = self._node(node_id)
+        node = self._member_node(node_id)
         if self.role is RaftRole.LEADER and node in self.last_response:
             self.last_response[node] = self.clock()
 
-    def peer_gone(self, node_id: str) -> None:
+    def peer_disconnected(self, node_id: str) -> None:
         """Handles a broken connection from another member. It matters only if that member is our leader."""
         if self.leader_node is not None and self.leader_node.id == node_id and self.role is RaftRole.FOLLOWER:
-            self._leader_connection_broke()
+            self._on_leader_connection_lost()
 
     def _resend_in_flight(self, node_id: str) -> None:
         """Sends the batches again that were lost with a broken link."""
-        progress, node = self.progress.get(node_id), self._node(node_id)
+        progress, node = self.progress.get(node_id), self._member_node(node_id)
         if progress is not None and progress.in_flight and node in self.next_index:
-            self._send_again(node, progress)
+            self._resend_lost_batches(node, progress)
 
-    def lives(self, node: MemberNode) -> bool:
-        return self.links.lives(node.id, self.timings.heartbeat) is not False
+    def is_process_alive(self, node: MemberNode) -> bool:
+        return self.links.is_process_alive(node.id, self.timings.heartbeat) is not False
 
-    def is_receiving(self) -> bool:
-        return self.links.is_receiving()
+    def can_receive(self) -> bool:
+        return self.links.can_receive()
 
     # ---- leadership
 
     def _role_changed(self, old: int, new: int) -> None:
         if old == RaftRole.LEADER:
-            self._lost_leadership()
+            self._on_leadership_lost()
 
     def _SyncObj__onBecomeLeader(self) -> None:
         self.progress.clear()
@@ -361,13 +361,13 @@ class Core(Quiet):
         self.journal.sync()
         log.info("this manager leads term %d", self.term)
 
-    def _lost_leadership(self) -> None:
+    def _on_leadership_lost(self) -> None:
         log.info("this manager is no longer the leader (term %d)", self.term)
         self._postpone_election(self.clock())
         self.paused_until = 0.0
         self.progress.clear()
-        self._reads.fail()
-        self._handed_over()
+        self._reads.fail_all()
+        self._finish_handover()
         self._shorten_proposal_deadlines()
 
     def read(self, done: Done) -> None:
@@ -388,5 +388,5 @@ class Core(Quiet):
 
     def stop(self) -> None:
         """Answers all waiting reads and proposals. No acknowledged write is lost."""
-        self._reads.fail()
-        self._end_commands()
+        self._reads.fail_all()
+        self._fail_all_proposals()

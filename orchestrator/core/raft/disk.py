@@ -61,7 +61,7 @@ class LocalFile:
         try:
             self._descriptor = os.open(path, flags, 0o600)
         except OSError as error:  # the disk may have no room for the name or the inode
-            raise self._full(error) from error
+            raise self._as_disk_full_error(error) from error
 
     def read(self, offset: int, length: int) -> bytes:
         return os.pread(self._descriptor, length, offset)
@@ -72,14 +72,14 @@ class LocalFile:
             try:
                 written = os.pwrite(self._descriptor, view, offset)
             except OSError as error:
-                raise self._full(error) from error
+                raise self._as_disk_full_error(error) from error
             view, offset = view[written:], offset + written
 
     def allocate(self, size: int) -> None:
         try:
             os.posix_fallocate(self._descriptor, 0, size)
         except OSError as error:
-            raise self._full(error) from error
+            raise self._as_disk_full_error(error) from error
 
     def truncate(self, size: int) -> None:
         os.ftruncate(self._descriptor, size)
@@ -95,7 +95,7 @@ class LocalFile:
             os.close(self._descriptor)
             self._descriptor = -1
 
-    def _full(self, error: OSError) -> Exception:
+    def _as_disk_full_error(self, error: OSError) -> Exception:
         if is_disk_full(error):
             return DiskFull(
                 f"the disk that holds {self._path.parent} is full; free some space, writes are accepted again then"

@@ -62,57 +62,57 @@ class Elections(Engine):
     def send_message(self, node_id: str, message: pb.RaftMessage) -> bool:
         raise NotImplementedError
 
-    def installing(self) -> int | None:
+    def installing_index(self) -> int | None:
         """The last entry of the snapshot that is being installed, or None."""
         raise NotImplementedError
 
     def is_installing(self) -> bool:
-        return self.installing() is not None
+        return self.installing_index() is not None
 
-    def lives(self, node: MemberNode) -> bool:
+    def is_process_alive(self, node: MemberNode) -> bool:
         """Whether a silent member's process is alive, as far as we know."""
         raise NotImplementedError
 
-    def is_receiving(self) -> bool:
+    def can_receive(self) -> bool:
         """Whether this process could receive messages now."""
         raise NotImplementedError
 
     # ---- campaigning
 
-    def is_named(self) -> bool:
+    def is_in_own_configuration(self) -> bool:
         """Whether this member's own configuration lists it, with its log."""
         return membership.has_member(self.history.current, self.own_id, self.selfNode.log_id)
 
     def is_electable(self) -> bool:
         return (
             self.own_id in membership.voters(self.history.current)
-            and self.is_named()
+            and self.is_in_own_configuration()
             and not self.is_installing()
-            and self.journal.has_margin()
+            and self.journal.has_room_for_vote()
         )
 
-    def _reaches_majority(self) -> bool:
+    def _is_connected_to_majority(self) -> bool:
         """Whether the connected voters and this member are a majority."""
         return (len(self.voter_nodes & self.connected) + 1) * 2 > len(self.voter_nodes) + 1
 
-    def _decide_election(self, now: float) -> None:
+    def _check_quorum_or_start_election(self, now: float) -> None:
         """Decides before each library tick whether this leader stays leader, or whether an election begins."""
-        self._discount_own_stall(now)
+        self._extend_timeouts_after_own_stall(now)
         self.adjust_timings()
         if self.role is RaftRole.LEADER:
             if not self._has_quorum(now):
                 self.set_role(RaftRole.FOLLOWER)
                 self.leader_node = None
             return
-        slow = self._leader_is_slow(now)
+        slow = self._is_leader_silent_but_alive(now)
         if now < self._campaign_until:
-            if self.is_electable() and self._reaches_majority():
+            if self.is_electable() and self._is_connected_to_majority():
                 self._campaign_until = 0.0
                 self._allow_election()
             return
         if self._may_raise_term or now <= self.election_deadline:
             return
-        if slow or not self.is_receiving():
+        if slow or not self.can_receive():
             # Check again soon: the leader may have died meanwhile, and a busy host may fail these checks at each deadline.
             self.election_deadline = now + self.timings.heartbeat / 2
             return
@@ -131,7 +131,7 @@ class Elections(Engine):
         if asks:
             self._ask_prevotes()
 
-    def _discount_own_stall(self, now: float) -> None:
+    def _extend_timeouts_after_own_stall(self, now: float) -> None:
         last, self._last_tick = self._last_tick, now
         if last is None:
             return
@@ -144,28 +144,28 @@ class Elections(Engine):
         elif self.election_deadline <= now:
             self._postpone_election(now)
 
-    def _leader_is_slow(self, now: float) -> bool:
+    def _is_leader_silent_but_alive(self, now: float) -> bool:
         """Whether a leader that has been silent for some heartbeats is alive, as far as we know."""
         silent = now - self._leader_heard
         return (
             self.leader_node is not None
             and not self._leader_lost
             and self.timings.heartbeat * _SILENT_HEARTBEATS < silent < self.adaptive.longest.election_max
-            and self.lives(self.leader_node)
+            and self.is_process_alive(self.leader_node)
         )
 
     def _has_quorum(self, now: float) -> bool:
         """Whether a majority responds to this leader. A partitioned leader steps down (defect L)."""
-        timings = self.adaptive.longest if self._followers_are_slow(now) else self.timings
+        timings = self.adaptive.longest if self._are_followers_silent_but_alive(now) else self.timings
         answers = sum(self.last_response[node] > now - timings.quorum for node in self.voter_nodes)
         return answers >= (len(self.voter_nodes) + 1) // 2
 
-    def _followers_are_slow(self, now: float) -> bool:
+    def _are_followers_silent_but_alive(self, now: float) -> bool:
         """Whether too few followers respond to this leader, but enough of them are alive, as far as we know."""
         since = now - self.timings.quorum / 2
         silent = [node for node in self.voter_nodes if self.last_response[node] < since]
         needed = (len(self.voter_nodes) + 1) // 2 - (len(self.voter_nodes) - len(silent))
-        return needed > 0 and sum(self.lives(node) for node in silent) >= needed
+        return needed > 0 and sum(self.is_process_alive(node) for node in silent) >= needed
 
     def _postpone_election(self, now: float) -> None:
         self.election_deadline = now + self._SyncObj__generateRaftTimeout()
@@ -207,7 +207,7 @@ class Elections(Engine):
             self._leader_lost = True  # it is no longer the leader
         up_to_date = (request.last_log_term, request.last_log_index) >= (self.last_term, self.last_index)
         # A pre-vote promises the vote that follows, so it needs room on the disk too.
-        may_vote = self.is_named() and up_to_date and self.journal.has_margin()
+        may_vote = self.is_in_own_configuration() and up_to_date and self.journal.has_room_for_vote()
         if request.prevote:
             granted = may_vote and request.term > self.term and not self._has_live_leader()
             term = request.term if granted else self.term
@@ -222,7 +222,11 @@ class Elections(Engine):
             if granted:
                 self.set_term(self.term, node.id)
                 self._postpone_election(self.clock())
-        removed = self.is_named() and not up_to_date and membership.member(self.history.current, node.id) is None
+        removed = (
+            self.is_in_own_configuration()
+            and not up_to_date
+            and membership.member(self.history.current, node.id) is None
+        )
         vote = pb.Vote(term=term, granted=granted, prevote=request.prevote, asked_term=request.term, removed=removed)
         self.send_message(node.id, pb.RaftMessage(vote=vote))
 
@@ -230,7 +234,7 @@ class Elections(Engine):
         if self.role is RaftRole.LEADER:
             return True
         now = self.clock()
-        return self._leader_is_slow(now) or (
+        return self._is_leader_silent_but_alive(now) or (
             now - self._leader_heard < self.timings.election_min and not self._leader_lost
         )
 
@@ -256,7 +260,7 @@ class Elections(Engine):
         if message.term == self.term and node == self.leader_node:
             self._campaign_until = self.clock() + self.timings.election_min
 
-    def _heard_leader(self, node: MemberNode) -> None:
+    def _follow_leader(self, node: MemberNode) -> None:
         """Becomes a follower of `node`, which has sent a message as the leader of our term."""
         now = self.clock()
         self._leader_heard, self._leader_lost, self._heard[node.id] = now, False, now
@@ -288,7 +292,7 @@ class Elections(Engine):
         since = self.clock() - self.timings.election_max * _UNREACHABLE_ELECTIONS
         return frozenset(node_id for node_id in connected if self._heard.get(node_id, since - 1) >= since)
 
-    def _leader_connection_broke(self) -> None:
+    def _on_leader_connection_lost(self) -> None:
         if self._leader_lost:
             return
         self._leader_lost = True

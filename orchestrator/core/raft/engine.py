@@ -217,7 +217,7 @@ class Engine(SyncObj):  # type: ignore[misc]
     def set_applied_index(self, index: int) -> None:
         self._SyncObj__raftLastApplied = index
 
-    def own_entry_index(self) -> int | None:
+    def no_op_entry_index(self) -> int | None:
         """The index of the no-op entry that this leader began its term with."""
         return self._SyncObj__noopIDx  # type: ignore[no-any-return]
 
@@ -251,7 +251,7 @@ class Engine(SyncObj):  # type: ignore[misc]
     def last_response(self) -> dict[MemberNode, float]:
         return self._SyncObj__lastResponseTime  # type: ignore[no-any-return]
 
-    def waiting(self) -> dict[int, list[tuple[int, Any]]]:
+    def waiting_proposals(self) -> dict[int, list[tuple[int, Any]]]:
         """Index → (term, proposal): the proposals that wait for each entry."""
         return self._SyncObj__commandsWaitingCommit  # type: ignore[no-any-return]
 

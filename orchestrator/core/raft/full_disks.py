@@ -27,7 +27,7 @@ class Voter:
         return self.answers and not self.full
 
 
-def successor(voters: Sequence[Voter], leader: str) -> str | None:
+def choose_new_leader(voters: Sequence[Voter], leader: str) -> str | None:
     """The voter that should replace `leader`, whose disk is full. None if no other leader could commit writes."""
     able = [voter for voter in voters if voter.can_write and voter.node_id != leader]
     if len(able) * 2 <= len(voters):

@@ -26,7 +26,7 @@ _TAKE_OVER_ELECTIONS = 2
 
 
 @dataclass
-class _Transfer:
+class _HandoverAttempt:
     """A handover that is under way."""
 
     target: MemberNode
@@ -39,10 +39,10 @@ class Handover(Compaction):
     """Transfers the leadership to another voter. Runs on the tick thread."""
 
     def __init__(self, *arguments: Any) -> None:
-        self._transfer: _Transfer | None = None
+        self._transfer: _HandoverAttempt | None = None
         self._held: list[tuple[Proposal, DiskFull]] = []  # writes that wait for a leader whose disk has room
         self._no_hand_over_before = 0.0
-        self.obstacle = ""  # why no majority can store a write because of full disks; empty if one can
+        self.full_disk_reason = ""  # why no majority can store a write because of full disks; empty if one can
         super().__init__(*arguments)
 
     # ---- implemented by subclasses
@@ -71,48 +71,48 @@ class Handover(Compaction):
         if not candidates:
             done(FailedPrecondition("there is no other manager that could lead now"))
             return
-        able = {voter.node_id for voter in self._voters() if voter.can_write}
+        able = {voter.node_id for voter in self._voters_with_disk_state() if voter.can_write}
         target = max(
             candidates,
             key=lambda node: (node.id in able, self.match_index.get(node, 0), self.last_response.get(node, 0.0)),
         )
-        self._transfer = _Transfer(target, self.clock() + timeout, done)
-        self._watch_transfer()
+        self._transfer = _HandoverAttempt(target, self.clock() + timeout, done)
+        self._advance_handover()
 
-    def _watch_transfer(self) -> None:
+    def _advance_handover(self) -> None:
         transfer = self._transfer
         if transfer is None:
             return
         now = self.clock()
         if now > (transfer.until if transfer.takeover_deadline is None else transfer.takeover_deadline):
             self._transfer = None
-            self._answer_held(handed_over=False)
+            self._fail_held_writes(handed_over=False)
             transfer.done(Unavailable(f"manager {transfer.target.id} did not take over leadership in time"))
         elif transfer.takeover_deadline is None and self.match_index.get(transfer.target, 0) == self.last_index:
             transfer.takeover_deadline = min(transfer.until, now + self.timings.election_max * _TAKE_OVER_ELECTIONS)
             self.send_message(transfer.target.id, pb.RaftMessage(timeout_now=pb.TimeoutNow(term=self.term)))
 
-    def _handed_over(self) -> None:
+    def _finish_handover(self) -> None:
         """Ends the handover: this member no longer leads."""
         if self._transfer is not None:
             transfer, self._transfer = self._transfer, None
             transfer.done(None)
-        self._answer_held(handed_over=True)
+        self._fail_held_writes(handed_over=True)
 
     # ---- full disks
 
-    def _watch_disks(self) -> None:
+    def _update_full_disk_reason(self) -> None:
         full = self.role is RaftRole.LEADER and any(progress.disk_full for progress in self.progress.values())
-        self.obstacle = full_disks.why_no_majority_can_write(self._voters()) if full else ""
+        self.full_disk_reason = full_disks.why_no_majority_can_write(self._voters_with_disk_state()) if full else ""
 
-    def _no_room(self, proposal: Proposal, error: DiskFull) -> None:
+    def _hand_over_or_refuse_write(self, proposal: Proposal, error: DiskFull) -> None:
         """Handles a write for which this leader's disk has no room.
 
         If another member could commit it, leadership is handed over, and the caller waits for that. Otherwise the write
         fails with `error`.
         """
         if self._transfer is None and self.clock() >= self._no_hand_over_before:
-            target = full_disks.successor(self._voters(), self.own_id)
+            target = full_disks.choose_new_leader(self._voters_with_disk_state(), self.own_id)
             if target is not None:
                 log.warning("%s; leadership is handed to manager %s", error, target)
                 self.transfer_leadership(target, self.timings.quorum, lambda _: None)
@@ -121,7 +121,7 @@ class Handover(Compaction):
         else:
             self._held.append((proposal, error))
 
-    def _answer_held(self, *, handed_over: bool) -> None:
+    def _fail_held_writes(self, *, handed_over: bool) -> None:
         held, self._held = self._held, []
         if held and not handed_over:
             self._no_hand_over_before = self.clock() + full_disks.RETRY
@@ -130,9 +130,9 @@ class Handover(Compaction):
                 NotLeader("this manager handed leadership over; nothing was written") if handed_over else error
             )
 
-    def _voters(self) -> list[full_disks.Voter]:
+    def _voters_with_disk_state(self) -> list[full_disks.Voter]:
         """All voters, with what the leader knows about their disks."""
-        answering = self.reachable()
+        answering = self.recently_responding_ids()
         return [
             full_disks.Voter(
                 member.node_id,

@@ -25,7 +25,7 @@ from swarm.basics.errors import InternalError, is_disk_full
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.raft.disk import DiskFull, RaftDirectory, StoredFile
-from orchestrator.core.raft.records import JournalRecord, Kind, Scan, encode, encoded_size
+from orchestrator.core.raft.records import JournalRecord, Kind, SegmentScan, encode, encoded_size
 from orchestrator.core.raft.replay import FIRST_INDEX, NO_OP, SUFFIX, Entry, JournalDamaged, Replay, Segment
 from orchestrator.core.raft.sealing import OVERHEAD_BYTES, Sealer
 
@@ -37,7 +37,7 @@ MARGIN_BYTES = 64 << 10
 _SMALL_SEGMENT = 256 << 10  # after a snapshot, a smaller segment continues to be used
 
 
-def _name(sequence: int) -> str:
+def _segment_name(sequence: int) -> str:
     return f"{sequence:020d}{SUFFIX}"
 
 
@@ -75,14 +75,14 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self.bytes_in_memory = 0
         self.created = scan is None
         if scan is not None:
-            self._reopen(scan)
+            self._reopen_last_segment(scan)
         else:
             self.base_configuration.CopyFrom(configuration)
             self._entries = [(NO_OP, FIRST_INDEX, 0)]
-            self._open_segment(self._checkpoint(configuration))
+            self._create_segment(self._build_checkpoint(configuration))
         self.bytes_in_memory = sum(len(entry[0]) for entry in self._entries)
         self.entries_synced = self._entries[-1][1] if self._entries else 0
-        self._keep_spare()
+        self._allocate_spare_space()
 
     # ---- called by the library
 
@@ -91,7 +91,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
             raise InternalError(f"entry {idx} cannot follow entry {self._entries[-1][1]}")
         self._entries.append((command, idx, term))
         self.bytes_in_memory += len(command)
-        self._record(Kind.ENTRY, command, idx, term)
+        self._queue_record(Kind.ENTRY, command, idx, term)
         self._segments[-1].highest_index = max(self._segments[-1].highest_index, idx)
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
@@ -103,7 +103,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self.bytes_in_memory -= sum(len(entry[0]) for entry in self._entries[entryFrom:])
         del self._entries[entryFrom:]
         self.entries_synced = min(self.entries_synced, index - 1)
-        self._record(Kind.TRUNCATE, b"", index, 0)
+        self._queue_record(Kind.TRUNCATE, b"", index, 0)
 
     def deleteEntriesTo(self, entryTo: int) -> None:
         """Drops the first `entryTo` entries, which a synced snapshot covers, and removes unused segments."""
@@ -111,7 +111,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         if entryTo > 0:
             self.bytes_in_memory -= sum(len(entry[0]) for entry in self._entries[:entryTo])
             del self._entries[:entryTo]
-        self._remove_segments()
+        self._remove_obsolete_segments()
 
     def clear(self) -> None:
         raise InternalError("the log is never cleared; a snapshot replaces it by `reset`")
@@ -137,7 +137,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
             return
         self._term, self._voted_for = term, votedForNodeId
         self._hard_state_dirty = True
-        self._record(Kind.VOTE, (votedForNodeId or "").encode(), 0, term)
+        self._queue_record(Kind.VOTE, (votedForNodeId or "").encode(), 0, term)
 
     def getCurrentTerm(self) -> int:
         return self._term
@@ -147,10 +147,10 @@ class Journal(LibraryJournal):  # type: ignore[misc]
 
     def onOneSecondTimer(self) -> None:
         """Records the commit index with the next sync. It is only a hint that saves work after a restart."""
-        self._keep_spare()
-        if self._commit_index > self._stored_commit_index and self.has_margin():
+        self._allocate_spare_space()
+        if self._commit_index > self._stored_commit_index and self.has_room_for_vote():
             self._stored_commit_index = self._commit_index
-            self._record(Kind.COMMIT, b"", self._commit_index, 0)
+            self._queue_record(Kind.COMMIT, b"", self._commit_index, 0)
 
     def _destroy(self) -> None:
         if self._file is not None:
@@ -182,7 +182,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._hard_state_dirty = False
         self.entries_synced = self._entries[-1][1]
         if self._offset >= max(SEGMENT_BYTES, self._retry_roll_at):
-            self._roll()
+            self._roll_segment()
 
     def reserve(self, payload_bytes: int, records: int = 1) -> None:
         """Allocates space for `records` records with `payload_bytes` in all, plus a margin for terms and votes.
@@ -191,7 +191,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         """
         self._allocate_ahead(payload_bytes + records * encoded_size(OVERHEAD_BYTES + 8) + MARGIN_BYTES)
 
-    def has_margin(self) -> bool:
+    def has_room_for_vote(self) -> bool:
         """Whether the disk has room for a term, a vote and a leader's first entry."""
         try:
             self._allocate_ahead(4096)
@@ -205,12 +205,12 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self.bytes_in_memory = 1
         self._commit_index = max(self._commit_index, index)
         self.base_configuration = configuration
-        self._record(Kind.RESET, self._checkpoint(configuration).SerializeToString(), index, term)
+        self._queue_record(Kind.RESET, self._build_checkpoint(configuration).SerializeToString(), index, term)
         self.sync()
-        self._roll()
-        self._remove_segments()
+        self._roll_segment()
+        self._remove_obsolete_segments()
 
-    def align(self, index: int, term: int, configuration: pb.RaftConfiguration, keep: int) -> None:
+    def align_with_snapshot(self, index: int, term: int, configuration: pb.RaftConfiguration, keep: int) -> None:
         """Makes the log consistent with the newest snapshot, when the member starts.
 
         Raises JournalDamaged if entries between them are missing. The snapshot may be newer than the log if a crash
@@ -241,11 +241,11 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         Called after a snapshot is stored, so that the current segment can be removed later."""
         if self._offset > _SMALL_SEGMENT:
             self.sync()
-            self._roll()
+            self._roll_segment()
 
     # ---- writing
 
-    def _record(self, kind: Kind, payload: bytes, index: int, term: int) -> None:
+    def _queue_record(self, kind: Kind, payload: bytes, index: int, term: int) -> None:
         data = self._encode_record(
             JournalRecord(kind, self._next_sequence, self._synced_sequence, index, term, payload)
         )
@@ -277,11 +277,11 @@ class Journal(LibraryJournal):  # type: ignore[misc]
             self._file.allocate(target)
             self._allocated = target
 
-    def _keep_spare(self) -> None:
+    def _allocate_spare_space(self) -> None:
         with suppress(DiskFull):
             self._allocate_ahead(self._spare_bytes)
 
-    def _checkpoint(self, configuration: pb.RaftConfiguration | None = None) -> pb.RaftJournalCheckpoint:
+    def _build_checkpoint(self, configuration: pb.RaftConfiguration | None = None) -> pb.RaftJournalCheckpoint:
         _, index, term = self._entries[-1]
         return pb.RaftJournalCheckpoint(
             term=self._term,
@@ -292,9 +292,9 @@ class Journal(LibraryJournal):  # type: ignore[misc]
             configuration=configuration,
         )
 
-    def _open_segment(self, checkpoint: pb.RaftJournalCheckpoint) -> None:
+    def _create_segment(self, checkpoint: pb.RaftJournalCheckpoint) -> None:
         """Creates the next segment. Raises DiskFull, and then the current one stays in use."""
-        name, sequence = _name(self._next_sequence), self._next_sequence
+        name, sequence = _segment_name(self._next_sequence), self._next_sequence
         data = self._encode_record(
             JournalRecord(Kind.CHECKPOINT, sequence, sequence - 1, 0, checkpoint.term, checkpoint.SerializeToString())
         )
@@ -326,17 +326,17 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._next_sequence, self._synced_sequence = sequence + 1, sequence
         self._segments.append(Segment(name))
 
-    def _roll(self) -> None:
+    def _roll_segment(self) -> None:
         """Starts a new segment if the disk has room for one, and frees the unused space of the old one."""
         assert self._file is not None and not self._pending
         try:
-            self._open_segment(self._checkpoint())
+            self._create_segment(self._build_checkpoint())
             self._retry_roll_at = 0
         except DiskFull:
             self._retry_roll_at = self._offset + min(ALLOCATION_STEP, self._spare_bytes)
             log.warning("no room for a new journal segment; the current one stays in use")
 
-    def _remove_segments(self) -> None:
+    def _remove_obsolete_segments(self) -> None:
         """Removes the oldest segments if all their entries are older than the log's base (defects F and G)."""
         removed = False
         while len(self._segments) > 1 and self._segments[0].highest_index <= self._entries[0][1]:
@@ -347,7 +347,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         if removed:
             self._directory.sync()
 
-    def _reopen(self, scan: Scan) -> None:
+    def _reopen_last_segment(self, scan: SegmentScan) -> None:
         name = self._segments[-1].name
         file = self._directory.open(name)
         size = file.size()

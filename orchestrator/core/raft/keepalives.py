@@ -22,7 +22,7 @@ class _PendingSync:
     since: float
 
 
-class Presence:
+class KeepaliveSender:
     """Sends keepalives for a blocked tick thread, which calls `begin` and `end`."""
 
     def __init__(

@@ -28,11 +28,11 @@ class Receiver(Protocol):
 
     def link_down(self, node_id: str) -> None: ...
 
-    def peer_gone(self, node_id: str) -> None: ...
+    def peer_disconnected(self, node_id: str) -> None: ...
 
-    def peer_alive(self, node_id: str) -> None: ...
+    def peer_is_sending(self, node_id: str) -> None: ...
 
-    def peer_reading(self, node_id: str) -> None: ...
+    def peer_is_reading(self, node_id: str) -> None: ...
 
     def snapshot_received(self, node_id: str, offer: pb.RaftSnapshotOffer, name: str) -> None: ...
 
@@ -54,16 +54,16 @@ class Links(Transport):  # type: ignore[misc]
         self.log_id = ""  # of this member's log
         self.lost: frozenset[str] = frozenset()  # the members that a recovery left behind
 
-    def check_caller(self, node_id: str, wanted_log: str) -> None:
+    def check_caller(self, node_id: str, requested_log_id: str) -> None:
         """Raises PermissionDenied or FailedPrecondition unless manager `node_id` may call this one.
 
         The caller need not be a member: our own configuration may be outdated, and only the caller can bring a newer
         one. Former members do no harm (see `elections`), unless the swarm was recovered without them: their logs have
-        then diverged from ours. `wanted_log` is the id of the log that the call is for.
+        then diverged from ours. `requested_log_id` is the id of the log that the call is for.
         """
         if node_id in self.lost:
             raise PermissionDenied(f"the swarm was recovered without manager {node_id}")
-        if not membership.is_same_log(wanted_log, self.log_id):
+        if not membership.is_same_log(requested_log_id, self.log_id):
             raise FailedPrecondition("this manager has begun a new log and is another member now")
 
     # ---- the library's side
@@ -94,14 +94,14 @@ class Links(Transport):  # type: ignore[misc]
         """Starts to send a snapshot beside the messages. `snapshot_transfer_ended` reports the result."""
         raise NotImplementedError
 
-    def lives(self, node_id: str, timeout: float) -> bool | None:
+    def is_process_alive(self, node_id: str, timeout: float) -> bool | None:
         """Whether the process of a silent member is alive, according to its kernel; None if that is not known yet.
 
         No response within `timeout` seconds means no. See `swarm.rpc.probe`.
         """
         raise NotImplementedError
 
-    def is_receiving(self) -> bool:
+    def can_receive(self) -> bool:
         """Whether this process could receive a message now. If not, a silent member may well be alive."""
         return True
 

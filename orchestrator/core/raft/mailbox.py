@@ -42,19 +42,19 @@ class Mailbox:
     async def call(self, ask: Callable[[Callable[[Any], None]], None], timeout: float, otherwise: str) -> Any:
         """Calls `ask` with a function that takes the response on any thread. Raises Unavailable if none comes in time."""
         future: asyncio.Future[Any] = self._loop.create_future()
-        ask(lambda answer: self.post(resolve, future, answer))
-        timer = self._loop.call_later(timeout, _refuse, future, otherwise)
+        ask(lambda answer: self.post(set_result_if_pending, future, answer))
+        timer = self._loop.call_later(timeout, _fail_as_unavailable, future, otherwise)
         try:
             return await future
         finally:
             timer.cancel()
 
 
-def resolve[T](future: asyncio.Future[T], value: T) -> None:
+def set_result_if_pending[T](future: asyncio.Future[T], value: T) -> None:
     if not future.done():
         future.set_result(value)
 
 
-def _refuse(future: asyncio.Future[Any], why: str) -> None:
+def _fail_as_unavailable(future: asyncio.Future[Any], why: str) -> None:
     if not future.done():
         future.set_exception(Unavailable(why))

@@ -61,7 +61,7 @@ def has_member(configuration: pb.RaftConfiguration, node_id: str, log_id: str) -
     return present is not None and is_same_log(present.log_id, log_id)
 
 
-def has_moved(configuration: pb.RaftConfiguration, one: Member) -> bool:
+def has_other_address(configuration: pb.RaftConfiguration, one: Member) -> bool:
     """Whether the configuration lists the node of `one` with another address than `one.address`."""
     present = member(configuration, one.node_id)
     return present is not None and present.address != one.address
@@ -91,7 +91,7 @@ def _copy_configuration(configuration: pb.RaftConfiguration) -> pb.RaftConfigura
     return copy
 
 
-def with_vote(configuration: pb.RaftConfiguration, node_id: str) -> pb.RaftConfiguration:
+def with_learner_promoted(configuration: pb.RaftConfiguration, node_id: str) -> pb.RaftConfiguration:
     """Promotes a learner to a voter. Raises NotFound."""
     changed = _copy_configuration(configuration)
     present = member(changed, node_id)
@@ -138,21 +138,21 @@ class ConfigurationHistory:
         """The index of the entry that holds the current configuration."""
         return self._known[-1][0]
 
-    def at(self, index: int) -> pb.RaftConfiguration:
+    def in_force_at(self, index: int) -> pb.RaftConfiguration:
         """The configuration in force at entry `index`."""
         return next(
             (configuration for brought, configuration in reversed(self._known) if brought <= index), self._known[0][1]
         )
 
-    def appended(self, index: int, configuration: pb.RaftConfiguration) -> None:
+    def add(self, index: int, configuration: pb.RaftConfiguration) -> None:
         self._known.append((index, configuration))
 
-    def truncated(self, index: int) -> None:
+    def truncate_from(self, index: int) -> None:
         """Forgets the configurations of truncated entries, from `index` on."""
         while len(self._known) > 1 and self._known[-1][0] >= index:
             self._known.pop()
 
-    def compacted(self, index: int) -> None:
+    def compact_up_to(self, index: int) -> None:
         """Forgets the configurations up to a snapshot of entry `index`, except the one in force at that entry."""
         while len(self._known) > 1 and self._known[1][0] <= index:
             self._known.pop(0)

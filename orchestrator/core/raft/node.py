@@ -39,9 +39,9 @@ from orchestrator.core.raft.core import Core
 from orchestrator.core.raft.disk import LocalDirectory
 from orchestrator.core.raft.engine import MemberNode
 from orchestrator.core.raft.journal import Journal
-from orchestrator.core.raft.keepalives import Presence
+from orchestrator.core.raft.keepalives import KeepaliveSender
 from orchestrator.core.raft.log_ids import log_id
-from orchestrator.core.raft.mailbox import Mailbox, resolve
+from orchestrator.core.raft.mailbox import Mailbox, set_result_if_pending
 from orchestrator.core.raft.proposals import Outcome, Proposal
 from orchestrator.core.raft.recovery import SnapshotSummary, export
 from orchestrator.core.raft.sealing import sealer_from
@@ -73,10 +73,12 @@ class RaftNode(Consensus):
     def __init__(self, config: RaftConfig, machine: StateMachine) -> None:
         self.config = config
         self.member = config.member  # `start` adds the id of its log
-        self.heard: dict[str, str] = {}  # by node id: where members say they are, if the log has another address
+        self.announced_addresses: dict[
+            str, str
+        ] = {}  # by node id: where members say they are, if the log has another address
         self._machine = machine
         self._links = GrpcLinks(config.member.node_id, config.tls, config.clock, config.rng)
-        self._presence = Presence(self._links.transmit, config.timings.heartbeat, config.clock.monotonic)
+        self._keepalives = KeepaliveSender(self._links.transmit, config.timings.heartbeat, config.clock.monotonic)
         self._core: Core | None = None
         self._thread: threading.Thread | None = None
         self._mailbox = Mailbox()
@@ -105,17 +107,17 @@ class RaftNode(Consensus):
         `check` runs before this member takes part, and may raise. The state machine then has only the snapshot."""
         self._mailbox.open()
         sys.setswitchinterval(_SWITCH_INTERVAL)
-        core = await asyncio.to_thread(self._load)
+        core = await asyncio.to_thread(self._load_core)
         if check is not None:
             await check(core.logged_commands(), [member_of(each) for each in core.history.current.members])
         self._core = core
-        self._links.started(asyncio.get_running_loop())
-        self._presence.start()
+        self._links.attach_to_loop(asyncio.get_running_loop())
+        self._keepalives.start()
         self._stalls.start()
-        self._thread = threading.Thread(target=self._run, name="raft-tick", daemon=True)
+        self._thread = threading.Thread(target=self._run_ticks, name="raft-tick", daemon=True)
         self._thread.start()
 
-    def _load(self) -> Core:
+    def _load_core(self) -> Core:
         config = self.config
         directory = LocalDirectory(config.state_directory)
         self._lock_directory()
@@ -133,7 +135,7 @@ class RaftNode(Consensus):
             snapshots=snapshots,
             machine=self._machine,
             links=self._links,
-            background=self._in_background,
+            background=self._run_in_background,
             observer=self,
             timings=config.timings,
             compaction=config.compaction,
@@ -160,16 +162,16 @@ class RaftNode(Consensus):
                 await self.transfer_leadership(None, timeout=_TRANSFER_ON_STOP)
         self._stopping.set()
         self._stalls.stop()
-        self._links.post(_nothing)
+        self._links.post(_wake_tick_thread)
         await asyncio.to_thread(self._thread.join, _STOP_TIMEOUT)
-        self._presence.stop()
-        self._links.stopped()
+        self._keepalives.stop()
+        self._links.close_all()
         self._executor.shutdown(wait=False, cancel_futures=True)
         self._mailbox.deliver()
         if self._lock is not None:
             self._lock.close()
 
-    def _run(self) -> None:
+    def _run_ticks(self) -> None:
         """The tick thread."""
         assert self._core is not None
         core = self._core
@@ -177,28 +179,28 @@ class RaftNode(Consensus):
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), _TICK_THREAD_NICE)
         try:
             while not self._stopping.is_set():
-                self._links.ping_loop()
+                self._links.ping_event_loop()
                 if self._stalls.is_loop_hung():  # heartbeats would keep a leader that serves nobody
                     self._stopping.wait(_HUNG_LOOP_WAIT)
                     continue
                 core.tick(math.inf)
-                if not core.refuses_entries():
-                    self._stalls.advanced()
+                if not core.is_follower_with_full_disk():
+                    self._stalls.record_progress()
         except Exception as error:
             failure = error if isinstance(error, SwarmError) else InternalError(f"the replicated log stopped: {error}")
             log.error("this manager's Raft member stopped: %s", error, exc_info=isinstance(failure, InternalError))
             self.failure = failure
-            self._mailbox.post(self._failed, failure)
+            self._mailbox.post(self._report_failure, failure)
         finally:
             core.stop()
             core.journal._destroy()
 
-    def _failed(self, failure: SwarmError) -> None:
+    def _report_failure(self, failure: SwarmError) -> None:
         self._set_leadership(Leadership(self._leadership.term, "", False, False))
         for callback in list(self._on_failure):
             callback(failure)
 
-    def _in_background(self, work: Callable[[], Any], done: Callable[[Any, Exception | None], None]) -> None:
+    def _run_in_background(self, work: Callable[[], Any], done: Callable[[Any, Exception | None], None]) -> None:
         def run() -> None:
             try:
                 result = work()
@@ -213,11 +215,11 @@ class RaftNode(Consensus):
 
     def disk_sync_started(self, peers: list[str], message: pb.RaftMessage) -> None:
         """Starts the keepalives to `peers` while the tick thread waits for the disk. Called by the core on the tick thread."""
-        self._presence.begin(peers, message)
+        self._keepalives.begin(peers, message)
 
     def disk_sync_ended(self) -> None:
         """Stops the keepalives, because the disk has responded. Called by the core on the tick thread."""
-        self._presence.end()
+        self._keepalives.end()
 
     def leadership_changed(self, leadership: Leadership) -> None:
         """Passes the new leadership to the event loop. Called by the core on the tick thread."""
@@ -231,7 +233,7 @@ class RaftNode(Consensus):
         self._links.lost = frozenset(configuration.lost)
         self._mailbox.post(self._set_configuration, configuration)
 
-    def _is_stalled(self) -> bool:
+    def _is_log_stalled(self) -> bool:
         """Whether this member's log has stopped advancing, because its disk hangs or is full.
 
         Always False for the only member, because no other manager could take over.
@@ -244,29 +246,29 @@ class RaftNode(Consensus):
 
     def _set_leadership(self, leadership: Leadership) -> None:
         self._published = leadership
-        if leadership.is_leader and self._is_stalled():
+        if leadership.is_leader and self._is_log_stalled():
             leadership = Leadership(leadership.term, "", False, False)
         if leadership == self._leadership:
             return
         self._leadership = leadership
-        self._announce()
+        self._wake_waiters()
         for callback in list(self._on_leadership):
             callback(leadership)
 
     def _set_configuration(self, configuration: pb.RaftConfiguration) -> None:
-        self._configuration, self.heard = configuration, {}
+        self._configuration, self.announced_addresses = configuration, {}
         self._members_changed()
 
     def _members_changed(self) -> None:
-        self._announce()
+        self._wake_waiters()
         for callback in list(self._on_members):
             callback(self.members())
 
-    def _announce(self) -> None:
+    def _wake_waiters(self) -> None:
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
-    async def _until(self, condition: Callable[[], bool], timeout: float, otherwise: str) -> None:
+    async def _wait_until(self, condition: Callable[[], bool], timeout: float, otherwise: str) -> None:
         """Waits until `condition` is true; checks it when leadership or members change. Raises Unavailable."""
         try:
             async with asyncio.timeout(timeout):
@@ -287,17 +289,17 @@ class RaftNode(Consensus):
     async def _submit_and_wait(
         self, command: bytes, timeout: float, begin: Callable[[Core, Proposal], None]
     ) -> Committed:
-        core = self._running()
+        core = self._running_core()
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Outcome] = loop.create_future()
         proposal = Proposal(
             command,
             self.config.clock.monotonic() + timeout,
-            lambda outcome: self._mailbox.post(resolve, future, outcome),
+            lambda outcome: self._mailbox.post(set_result_if_pending, future, outcome),
         )
         begin(core, proposal)
         # Not `asyncio.timeout`: it costs as much as everything else here.
-        timer = loop.call_later(timeout, lambda: resolve(future, proposal.expire(core.obstacle)))
+        timer = loop.call_later(timeout, lambda: set_result_if_pending(future, proposal.expire(core.full_disk_reason)))
         try:
             outcome = await future
         except asyncio.CancelledError:
@@ -310,7 +312,7 @@ class RaftNode(Consensus):
         raise outcome
 
     async def read_barrier(self, *, timeout: float) -> int:
-        core = self._running()
+        core = self._running_core()
         index = core.single_voter_read_index() or await self._mailbox.call(
             lambda done: self._links.post(core.read, done),
             timeout,
@@ -320,7 +322,7 @@ class RaftNode(Consensus):
             raise NotLeader("this manager does not lead; ask another one")
         return int(index)
 
-    def _running(self) -> Core:
+    def _running_core(self) -> Core:
         if self.failure is not None:
             raise Unavailable(f"this manager has stopped taking part: {self.failure}")
         if self._core is None or self._stopping.is_set():
@@ -337,7 +339,7 @@ class RaftNode(Consensus):
             self._links.post(self._core.check_leader)
 
     def is_current(self) -> bool:
-        return self._core is not None and self._core.is_current() and not self._is_stalled()
+        return self._core is not None and self._core.is_current() and not self._is_log_stalled()
 
     def on_leadership(self, callback: Callable[[Leadership], None]) -> None:
         self._on_leadership.append(callback)
@@ -350,7 +352,7 @@ class RaftNode(Consensus):
         self._on_failure.append(callback)
 
     async def transfer_leadership(self, node_id: str | None, *, timeout: float) -> None:
-        core = self._running()
+        core = self._running_core()
         refused = await self._mailbox.call(
             lambda done: self._links.post(core.transfer_leadership, node_id, timeout, done),
             timeout + 1.0,
@@ -366,7 +368,7 @@ class RaftNode(Consensus):
         return tuple(member_of(m) for m in self._configuration.members)
 
     def on_members(self, callback: Callable[[tuple[Member, ...]], None]) -> None:
-        """Calls `callback` at each change of `members()` or `heard`."""
+        """Calls `callback` at each change of `members()` or `announced_addresses`."""
         self._on_members.append(callback)
 
     def move(self, address: str) -> None:
@@ -374,14 +376,14 @@ class RaftNode(Consensus):
         self.member = replace(self.member, address=address)
         self._links.post(self._links.reconnect)
 
-    def heard_from(self, member: Member) -> None:
+    def try_announced_address(self, member: Member) -> None:
         """Tries to reach a member at the new address that it has announced, before the log records that address.
 
         Without this member, there may be no majority to record it.
         """
-        if membership.has_moved(self._configuration, member):
+        if membership.has_other_address(self._configuration, member):
             self._links.post(self._links.try_address, member.node_id, member.address)
-            self.heard[member.node_id] = member.address
+            self.announced_addresses[member.node_id] = member.address
             self._members_changed()
 
     def is_voter(self, node_id: str) -> bool:
@@ -396,9 +398,9 @@ class RaftNode(Consensus):
         present = membership.member(self._configuration, member.node_id)
         if present is not None and not membership.is_same_log(present.log_id, member.log_id):
             await self.remove_member(member.node_id, timeout=timeout)  # its old log is lost, and its vote with it
-        await self._change(lambda now: membership.with_learner(now, member), timeout)
+        await self._commit_configuration_change(lambda now: membership.with_learner(now, member), timeout)
         left = max(0.1, deadline - self.config.clock.monotonic())
-        await self._until(
+        await self._wait_until(
             lambda: self.is_voter(member.node_id) or not self._leadership.is_leader,
             left,
             f"manager {member.node_id} at {member.address} was added, but has not caught up yet; it gets its vote as soon "
@@ -415,13 +417,15 @@ class RaftNode(Consensus):
             await self.transfer_leadership(None, timeout=timeout)
             await leave_cluster([m.address for m in self._other_members()], self.config.tls(), timeout)
             return
-        core = self._running()
-        await self._change(lambda now: membership.without_member(now, node_id, responding_members(core)), timeout)
+        core = self._running_core()
+        await self._commit_configuration_change(
+            lambda now: membership.without_member(now, node_id, responding_members(core)), timeout
+        )
 
     def _other_members(self) -> list[Member]:
         return [member for member in self.members() if member.node_id != self.config.member.node_id]
 
-    async def _change(self, change: Change, timeout: float) -> Committed:
+    async def _commit_configuration_change(self, change: Change, timeout: float) -> Committed:
         return await self._submit_and_wait(
             b"", timeout, lambda core, proposal: self._links.post(core.change_configuration, change, proposal)
         )
@@ -430,9 +434,11 @@ class RaftNode(Consensus):
 
     async def save_snapshot(self, path: Path, *, timeout: float) -> SnapshotSummary:
         """Writes the applied state to a file on this host, without pausing the log. Raises AlreadyExists, DiskFull."""
-        core = self._running()
+        core = self._running_core()
         view = await self._mailbox.call(
-            lambda done: self._links.post(lambda: done(core.view())), timeout, "the snapshot could not be taken in time"
+            lambda done: self._links.post(lambda: done(core.capture_applied_state())),
+            timeout,
+            "the snapshot could not be taken in time",
         )
         return await asyncio.to_thread(export, path, *view)
 
@@ -441,8 +447,8 @@ class RaftNode(Consensus):
     def status(self) -> ConsensusStatus:
         if self._core is None:
             return ConsensusStatus("follower", 0, "", 0, 0, ())
-        committed = self._core.history.at(self._core.commit_index)
-        moved_to = self.member.address if membership.has_moved(committed, self.member) else ""
+        committed = self._core.history.in_force_at(self._core.commit_index)
+        moved_to = self.member.address if membership.has_other_address(committed, self.member) else ""
         return status_of(self._core, self._configuration, self._leadership, moved_to)
 
 
@@ -450,5 +456,5 @@ def _yield_cpu() -> None:
     time.sleep(_SNAPSHOT_PAUSE)
 
 
-def _nothing() -> None:
+def _wake_tick_thread() -> None:
     """Wakes the tick thread."""

@@ -56,17 +56,18 @@ class Proposal:
             self.stage = Stage.ENDED
         self._answer(outcome)
 
-    def expire(self, obstacle: str = "") -> SwarmError:
+    def expire(self, full_disk_reason: str = "") -> SwarmError:
         """Ends the proposal at the caller's deadline, and returns the error for the caller.
 
-        `obstacle` says why no majority can store the write now.
+        `full_disk_reason` says why no majority can store the write now.
         """
         with self._lock:
             stage, self.stage = self.stage, Stage.ENDED
         if stage is Stage.QUEUED:
             return Unavailable("the manager was too busy to take the write in time; nothing was written, repeat it")
+        cause = f": {full_disk_reason}" if full_disk_reason else ""
         return OutcomeUnknown(
-            f"the write was not confirmed by a majority of managers in time{': ' if obstacle else ''}{obstacle}; it may "
+            f"the write was not confirmed by a majority of managers in time{cause}; it may "
             "still happen. Repeat it with the same request id"
         )
 

@@ -22,7 +22,7 @@ from orchestrator.core.raft.engine import MemberNode, RaftRole
 _WHOLE_SECONDS_FROM = 2.0  # seconds; a longer pause is shortened to end at a whole second of the clock
 
 
-class Quiet(Commands):
+class HeartbeatPauses(Commands):
     """Pauses the heartbeats while nothing is written. Runs on the tick thread."""
 
     def __init__(self, *arguments: Any) -> None:
@@ -40,7 +40,7 @@ class Quiet(Commands):
         if self.paused_until:
             self.paused_until = 0.0
             self.last_response.update({node: min(when, now) for node, when in self.last_response.items()})
-        is_quiet = now >= self._grown[1] + self.timings.quiet and self._all_can_pause()
+        is_quiet = now >= self._grown[1] + self.timings.quiet and self._are_all_peers_up_to_date()
         apart = self.timings.quiet * self.timings.quiet_periods
         if apart > _WHOLE_SECONDS_FROM:  # the process wakes at each whole second anyway
             apart = math.floor(now + apart) - now
@@ -48,7 +48,7 @@ class Quiet(Commands):
         self._round = self.sequence, now
         super()._SyncObj__sendAppendEntries()
 
-    def _all_can_pause(self, *, responded_after: int = 0) -> bool:
+    def _are_all_peers_up_to_date(self, *, responded_after: int = 0) -> bool:
         return self.commit_index == self.last_index and all(
             (progress := self.progress.get(node.id)) is not None
             and progress.acknowledged > responded_after
@@ -59,7 +59,7 @@ class Quiet(Commands):
     def _begin_pause(self) -> None:
         """Begins the pause that the last heartbeats announced, if all members have responded to them."""
         sequence, sent = self._round
-        if self.pause and self._reaches_majority() and self._all_can_pause(responded_after=sequence):
+        if self.pause and self._is_connected_to_majority() and self._are_all_peers_up_to_date(responded_after=sequence):
             self.last_response.update(dict.fromkeys(self.connected, sent + self.pause))
             self.paused_until, self.pause = sent + self.pause + self.timings.heartbeat, 0.0
             self.set_next_heartbeat(self.paused_until)
@@ -72,9 +72,9 @@ class Quiet(Commands):
             self.paused_until = self.clock() + message.pause / 1000 + self.timings.heartbeat
             self._expect_heartbeat(self.paused_until)
 
-    def _heard_leader(self, node: MemberNode) -> None:
+    def _follow_leader(self, node: MemberNode) -> None:
         self.paused_until = 0.0
-        super()._heard_leader(node)
+        super()._follow_leader(node)
 
     def _expect_heartbeat(self, due: float) -> None:
         """Moves the election timeout as if heartbeats had kept arriving, with the next one expected at `due`."""
@@ -90,7 +90,7 @@ class Quiet(Commands):
         """
         if self.paused_until:
             for node in self.voter_nodes - {self.leader_node}:
-                self._ask_to_check(node)
+                self._send_check_leader(node)
             self.end_pause()
 
     def end_pause(self) -> None:
@@ -104,9 +104,9 @@ class Quiet(Commands):
         if (now := self.clock()) < due and not self._leader_lost:
             self._expect_heartbeat(now)
             if self.leader_node is not None:
-                self._ask_to_check(self.leader_node)
+                self._send_check_leader(self.leader_node)
 
-    def _ask_to_check(self, node: MemberNode) -> None:
+    def _send_check_leader(self, node: MemberNode) -> None:
         """Sends `CheckLeader` to a member.
 
         It bypasses `send_message`, because there is no response whose delay could be measured."""

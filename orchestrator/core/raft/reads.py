@@ -20,7 +20,7 @@ class _Read:
     done: Done
 
 
-class Reads:
+class PendingReads:
     """The reads that wait until the leader has proved that it still leads."""
 
     def __init__(self) -> None:
@@ -31,10 +31,10 @@ class Reads:
         self._new.append(done)
 
     @property
-    def waiting(self) -> bool:
+    def has_new_reads(self) -> bool:
         return bool(self._new)
 
-    def ask(self, next_sequence: int, commit_index: int) -> None:
+    def request_confirmation(self, next_sequence: int, commit_index: int) -> None:
         """Makes the new reads wait until a majority answers message `next_sequence` or a later one.
 
         They also wait until `commit_index` is applied.
@@ -42,7 +42,7 @@ class Reads:
         self._asked.extend(_Read(next_sequence, commit_index, done) for done in self._new)
         self._new.clear()
 
-    def settle(self, proven_sequence: int, applied_index: int) -> None:
+    def answer_confirmed(self, proven_sequence: int, applied_index: int) -> None:
         """Answers the reads that a majority has confirmed, and whose commit index is applied.
 
         `proven_sequence` is the number of the last message that a majority has answered.
@@ -57,7 +57,7 @@ class Reads:
                 waiting.append(read)
         self._asked = waiting
 
-    def fail(self) -> None:
+    def fail_all(self) -> None:
         """Refuses all reads, because this member no longer leads."""
         failed, self._new, self._asked = [*self._new, *(read.done for read in self._asked)], [], []
         for done in failed:

@@ -50,7 +50,7 @@ class JournalRecord:
         return _CONTEXT.pack(self.kind, self.sequence, self.index, self.term)
 
 
-class Damaged(Exception):
+class SegmentDamaged(Exception):
     """A segment holds bytes that were synced once and are unreadable now."""
 
 
@@ -96,7 +96,7 @@ def _decode(data: bytes | memoryview, offset: int) -> JournalRecord | None:
 
 
 @dataclass
-class Scan:
+class SegmentScan:
     """Reads a segment's records in order. Afterwards `end` is the end of the readable part."""
 
     data: bytes
@@ -111,7 +111,7 @@ class Scan:
             self.sequence += 1
 
     def check_tail(self) -> None:
-        """Raises Damaged if anything after `end` was synced once."""
+        """Raises SegmentDamaged if anything after `end` was synced once."""
         view = memoryview(self.data)
         # Records start at aligned offsets. find() skips the zeros of unused space quickly.
         magic = struct.pack("<I", _MAGIC)
@@ -120,7 +120,7 @@ class Scan:
             if at % _ALIGNMENT == 0:
                 later = _decode(view, at)
                 if later is not None and later.sequence > self.sequence and later.synced >= self.sequence:
-                    raise Damaged(
+                    raise SegmentDamaged(
                         f"record {self.sequence} at byte {self.end} is unreadable, although record {later.sequence} "
                         "says that it was stored safely"
                     )

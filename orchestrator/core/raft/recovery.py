@@ -63,8 +63,8 @@ def force_new_cluster(
         snapshot = SnapshotStore(directory, sealer).newest()
         if snapshot is not None:
             # As at a normal start: a snapshot that was installed just before the crash may be newer than the log.
-            journal.align(snapshot.index, snapshot.term, snapshot.configuration, keep=snapshot.index)
-        current = _configuration(journal, snapshot)
+            journal.align_with_snapshot(snapshot.index, snapshot.term, snapshot.configuration, keep=snapshot.index)
+        current = _newest_configuration(journal, snapshot)
         if membership.member(current, member.node_id) is None:
             raise FailedPrecondition(f"node {member.node_id} was not a manager of this log; recover on one that was")
         lost = [m for m in current.members if m.node_id != member.node_id]
@@ -102,7 +102,7 @@ def replay(state_directory: Path, machine: StateMachine, *, data_key: Path | byt
         journal._destroy()
 
 
-def _configuration(journal: Journal, snapshot: SnapshotFile | None) -> pb.RaftConfiguration:
+def _newest_configuration(journal: Journal, snapshot: SnapshotFile | None) -> pb.RaftConfiguration:
     configuration = snapshot.configuration if snapshot is not None else journal.base_configuration
     for command, index, _ in journal[:]:
         if snapshot is None or index > snapshot.index:
@@ -118,14 +118,14 @@ def export(
         raise AlreadyExists(f"{path} exists; choose another name")
     store, written = SnapshotStore(LocalDirectory(path.parent)), 0
 
-    def counted() -> Iterator[bytes]:
+    def count_chunks() -> Iterator[bytes]:
         nonlocal written
         for chunk in produce():
             written += len(chunk)
             yield chunk
 
-    store.write_as(path.name, index, term, configuration, counted())
-    return SnapshotSummary(index, term, _members(configuration), written)
+    store.write_as(path.name, index, term, configuration, count_chunks())
+    return SnapshotSummary(index, term, _members_of(configuration), written)
 
 
 def inspect(path: Path) -> SnapshotSummary:
@@ -134,20 +134,20 @@ def inspect(path: Path) -> SnapshotSummary:
         raise InvalidArgument(f"there is no file {path}")
     store = SnapshotStore(LocalDirectory(path.parent))
     try:
-        snapshot = store.describe(path.name)
+        snapshot = store.read_header(path.name)
         size = sum(len(chunk) for chunk in store.chunks(snapshot))
     except SnapshotDamaged as error:  # not this manager's fault: the user chose the file
         raise InvalidArgument(
             f"{path} is not the snapshot of a swarm, or it is damaged ({error.what}); take a file that "
             "`swarmctl swarm snapshot save` wrote"
         ) from error
-    return SnapshotSummary(snapshot.index, snapshot.term, _members(snapshot.configuration), size)
+    return SnapshotSummary(snapshot.index, snapshot.term, _members_of(snapshot.configuration), size)
 
 
 def state_of(path: Path) -> Iterator[bytes]:
     """Yields the state in a snapshot file, in chunks. May raise SnapshotDamaged midway, so call `inspect` first."""
     store = SnapshotStore(LocalDirectory(path.parent))
-    return iter(store.chunks(store.describe(path.name)))
+    return iter(store.chunks(store.read_header(path.name)))
 
 
 def restore(
@@ -162,7 +162,7 @@ def restore(
     alone = membership.initial_configuration([member])
     sealer = sealer_from(data_key)
     target = SnapshotStore(directory, sealer)
-    target.write(summary.index, summary.term, alone, source.chunks(source.describe(path.name)))
+    target.write(summary.index, summary.term, alone, source.chunks(source.read_header(path.name)))
     journal = Journal(directory, alone, sealer=sealer)
     try:
         journal.reset(summary.index, summary.term, alone)
@@ -173,5 +173,5 @@ def restore(
     return summary
 
 
-def _members(configuration: pb.RaftConfiguration) -> tuple[Member, ...]:
+def _members_of(configuration: pb.RaftConfiguration) -> tuple[Member, ...]:
     return tuple(Member(m.node_id, m.address) for m in configuration.members)

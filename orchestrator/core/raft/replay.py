@@ -7,7 +7,7 @@ from swarm.basics.errors import FailedPrecondition, InternalError
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.raft.disk import RaftDirectory
-from orchestrator.core.raft.records import Damaged, JournalRecord, Kind, Scan, UnknownSchema
+from orchestrator.core.raft.records import JournalRecord, Kind, SegmentDamaged, SegmentScan, UnknownSchema
 from orchestrator.core.raft.sealing import Sealed, Sealer, open_sealed
 
 type Entry = tuple[bytes, int, int]  # command, index, term: the library's order
@@ -40,31 +40,31 @@ class Replay:
     commit_index: int = FIRST_INDEX
     base_configuration: pb.RaftConfiguration = field(default_factory=pb.RaftConfiguration)
 
-    def read(self) -> Scan | None:
+    def read(self) -> SegmentScan | None:
         """Reads all segments. Returns the scan of the last one, or None if there are none."""
         names = [name for name in self.directory.names() if name.endswith(SUFFIX)]
         data = b""
-        scan: Scan | None = None
+        scan: SegmentScan | None = None
         for position, name in enumerate(names):
             last = position == len(names) - 1
             first_sequence = int(name[: -len(SUFFIX)])
             if scan is not None and first_sequence != scan.sequence:
-                raise self._damaged(names[position - 1], f"record {scan.sequence} is missing")
-            data = self._content(name)
-            found = Scan(data, first_sequence)
+                raise self._damage_error(names[position - 1], f"record {scan.sequence} is missing")
+            data = self._read_file(name)
+            found = SegmentScan(data, first_sequence)
             self.segments.append(Segment(name))
             try:
                 for record in found:
-                    self._replay(record, name)
+                    self._apply_record(record, name)
                 found.check_tail()
-            except Damaged as error:
-                raise self._damaged(name, str(error)) from error
+            except SegmentDamaged as error:
+                raise self._damage_error(name, str(error)) from error
             except UnknownSchema as error:
                 raise JournalDamaged(f"journal {name}: {error}; start this manager with the newer version") from error
             if found.end == 0:
                 # Older segments are removed only after a newer one is safe. So if none is left, this one was safe once.
                 if not last or (scan is None and first_sequence > 1):
-                    raise self._damaged(name, "its first record is unreadable")
+                    raise self._damage_error(name, "its first record is unreadable")
                 # The host stopped while it created this segment: nothing relies on it.
                 self.segments.pop()
                 self.directory.remove(name)
@@ -73,14 +73,14 @@ class Replay:
             scan = found
         return scan
 
-    def _content(self, name: str) -> bytes:
+    def _read_file(self, name: str) -> bytes:
         file = self.directory.open(name)
         try:
             return file.read(0, file.size())
         finally:
             file.close()
 
-    def _replay(self, record: JournalRecord, name: str) -> None:
+    def _apply_record(self, record: JournalRecord, name: str) -> None:
         if record.sealed:
             try:
                 record = replace(record, payload=open_sealed(self.sealer, record.payload, record.context))
@@ -89,7 +89,7 @@ class Replay:
         match record.kind:
             case Kind.ENTRY:
                 if self.entries and record.index != self.entries[-1][1] + 1:
-                    raise self._damaged(name, f"entry {record.index} follows entry {self.entries[-1][1]}")
+                    raise self._damage_error(name, f"entry {record.index} follows entry {self.entries[-1][1]}")
                 self.entries.append((record.payload, record.index, record.term))
                 self.segments[-1].highest_index = max(self.segments[-1].highest_index, record.index)
             case Kind.TRUNCATE:
@@ -109,7 +109,7 @@ class Replay:
                     self.base_configuration = checkpoint.configuration
 
     @staticmethod
-    def _damaged(name: str, what: str) -> JournalDamaged:
+    def _damage_error(name: str, what: str) -> JournalDamaged:
         return JournalDamaged(
             f"journal {name}: {what}; this manager's state is damaged: remove it from the swarm and let it join again"
         )

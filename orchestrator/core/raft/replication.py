@@ -113,7 +113,7 @@ class Replication(Elections):
         timeout = self.timings.election_max * _RESEND_ELECTIONS * 2 ** min(progress.resends, _MAX_DOUBLINGS)
         if progress.in_flight and now - max(progress.in_flight[0].sent, progress.progressed) > timeout:
             progress.progressed, progress.resends = now, progress.resends + 1
-            self._send_again(node, progress)
+            self._resend_lost_batches(node, progress)
         following, match = self.next_index[node], self.match_index.get(node, 0)
         if following <= self.base_index:
             self._offer_snapshot(node, progress, now)
@@ -143,16 +143,16 @@ class Replication(Elections):
         if not progress.probing:
             self.next_index[node] = end + 1
 
-    def _send_again(self, node: MemberNode, progress: PeerProgress) -> None:
+    def _resend_lost_batches(self, node: MemberNode, progress: PeerProgress) -> None:
         """Sends batches again that were lost on their way.
 
         A peer that has not responded in this term yet is asked at the same entry again. It usually holds most of the
         log, and starting at the first entry would cost it a snapshot.
         """
         match = self.match_index.get(node, 0)
-        self._start_over(node, progress, match + 1 if match else self.next_index[node])
+        self._restart_sending_at(node, progress, match + 1 if match else self.next_index[node])
 
-    def _start_over(self, node: MemberNode, progress: PeerProgress, following: int) -> None:
+    def _restart_sending_at(self, node: MemberNode, progress: PeerProgress, following: int) -> None:
         """Abandons the batches in flight, ignores their responses, and continues at entry `following`."""
         progress.in_flight.clear()
         progress.probing = True
@@ -204,18 +204,18 @@ class Replication(Elections):
         progress = self.progress.setdefault(node.id, PeerProgress())
         self._record_peer_state(node, progress, response)
         before = self.match_index.get(node, 0)
-        sent_up_to = self._settle_batches(progress, response.sequence)
+        sent_up_to = self._pop_answered_batches(progress, response.sequence)
         if response.success:
             match = self._advance_match_index(node, progress, response.match_index)
             if sent_up_to > match:
                 # The peer's disk is full, so it took only a part. Ask it again with the next heartbeat.
-                self._start_over(node, progress, match + 1)
+                self._restart_sending_at(node, progress, match + 1)
                 return
             if sent_up_to or match > before:
                 progress.probing = False
             self.next_index[node] = max(self.next_index[node], match + 1)
         elif response.mismatch and response.sequence > progress.ignore_until:
-            self._start_over(node, progress, max(before + 1, min(response.try_next, self.next_index[node])))
+            self._restart_sending_at(node, progress, max(before + 1, min(response.try_next, self.next_index[node])))
         if sent_up_to or response.mismatch:
             self._schedule_next_message(node, progress)
 
@@ -249,7 +249,7 @@ class Replication(Elections):
             self._send_commit_soon()
 
     @staticmethod
-    def _settle_batches(progress: PeerProgress, sequence: int) -> int:
+    def _pop_answered_batches(progress: PeerProgress, sequence: int) -> int:
         """Removes the batches in flight up to message `sequence`, which the peer has answered.
 
         Returns the index of their last entry, or 0 if there were none.
@@ -272,23 +272,23 @@ class Replication(Elections):
 
     def _on_append_entries(self, node: MemberNode, message: pb.AppendEntries) -> None:
         if message.term < self.term:
-            self._respond(node, pb.AppendResponse(term=self.term, sequence=message.sequence))
+            self._queue_response(node, pb.AppendResponse(term=self.term, sequence=message.sequence))
             return
         if self.role is RaftRole.LEADER:
             raise CommittedEntryConflict(f"manager {node.id} leads term {message.term} as well as this one")
-        self._heard_leader(node)
+        self._follow_leader(node)
         if self.current_from is None and not message.presence_only:
             self.current_from = message.commit_index
         response = pb.AppendResponse(term=self.term, sequence=message.sequence)
-        if (installing := self.installing()) is not None:
+        if (installing := self.installing_index()) is not None:
             response.installing, response.match_index = True, installing
         elif not message.presence_only:
-            verified = self._take(message, response)
+            verified = self._accept_entries(message, response)
             self._commit_up_to(min(message.commit_index, verified))
         response.disk_full = self._is_disk_full()
-        self._respond(node, response)
+        self._queue_response(node, response)
 
-    def _respond(self, node: MemberNode, response: pb.AppendResponse) -> None:
+    def _queue_response(self, node: MemberNode, response: pb.AppendResponse) -> None:
         if self._responses and response.success:
             asker, waiting = self._responses[-1]
             if asker == node.id and waiting.success and waiting.term == response.term:
@@ -297,16 +297,16 @@ class Replication(Elections):
                 self._responses.pop()
         self._responses.append((node.id, response))
 
-    def _take(self, message: pb.AppendEntries, response: pb.AppendResponse) -> int:
+    def _accept_entries(self, message: pb.AppendEntries, response: pb.AppendResponse) -> int:
         """Compares the entries with our log, appends the missing ones and fills in the response.
 
         Returns the last index up to which our log is known to equal the leader's.
         """
         previous = message.previous_index
-        if previous >= self.base_index and not self._matches(previous, message.previous_term, response):
+        if previous >= self.base_index and not self._check_previous_entry(previous, message.previous_term, response):
             return 0
         end = previous + len(message.terms)
-        missing = self._first_difference(message)
+        missing = self._first_missing_index(message)
         if missing <= end:
             needed = (sum(map(len, message.commands)), len(message.commands))
             try:
@@ -332,7 +332,7 @@ class Replication(Elections):
                 return True
         return False
 
-    def _matches(self, index: int, term: int, response: pb.AppendResponse) -> bool:
+    def _check_previous_entry(self, index: int, term: int, response: pb.AppendResponse) -> bool:
         ours = self.entry(index)
         if ours is not None and ours[2] == term:
             return True
@@ -349,7 +349,7 @@ class Replication(Elections):
         response.try_next = index
         return False
 
-    def _first_difference(self, message: pb.AppendEntries) -> int:
+    def _first_missing_index(self, message: pb.AppendEntries) -> int:
         """The index of the first entry in the message that our log does not hold."""
         index = message.previous_index
         for index, term in enumerate(message.terms, message.previous_index + 1):
@@ -379,7 +379,7 @@ class Replication(Elections):
         if index > self.commit_index:
             self.set_commit_index(index)
 
-    def _release_responses(self) -> None:
+    def _send_queued_responses(self) -> None:
         """Sends the waiting responses, because the journal is synced now."""
         if not self._responses:
             return

@@ -20,7 +20,7 @@ from swarm.v1 import raft_pb2_grpc as rpc
 from orchestrator.core.raft.framing import RESPONSE_KINDS, Reassembly, frames
 from orchestrator.core.raft.response_queue import ResponseQueue
 from orchestrator.core.raft.snapshots import file_name
-from orchestrator.core.raft.transport import GrpcLinks, wanted_log
+from orchestrator.core.raft.transport import GrpcLinks, requested_log_id
 
 
 class RaftService(rpc.RaftServicer):
@@ -33,10 +33,10 @@ class RaftService(rpc.RaftServicer):
         self, request_iterator: AsyncIterator[pb.RaftFrame], context: grpc.aio.ServicerContext[Any, Any]
     ) -> AsyncIterator[pb.RaftFrame]:
         """Takes requests from one member, and sends our responses back."""
-        node_id = self._caller(context)
+        node_id = self._authenticated_caller_id(context)
         session = ResponseQueue(asyncio.get_running_loop())
         self._links.open_session(node_id, session)
-        reading = asyncio.create_task(self._read(node_id, request_iterator, session))
+        reading = asyncio.create_task(self._read_requests(node_id, request_iterator, session))
         try:
             yield pb.RaftFrame()
             while not session.replaced and not reading.done():
@@ -51,12 +51,12 @@ class RaftService(rpc.RaftServicer):
             await cancel_and_wait(reading)
             self._links.close_session(node_id, session)
 
-    async def _read(self, node_id: str, requests: AsyncIterator[pb.RaftFrame], session: ResponseQueue) -> None:
+    async def _read_requests(self, node_id: str, requests: AsyncIterator[pb.RaftFrame], session: ResponseQueue) -> None:
         reassembly = Reassembly()
         try:
             async for frame in requests:
                 if frame.more:
-                    self._links.post_alive(node_id)
+                    self._links.post_peer_is_sending(node_id)
                 for message in reassembly.add(frame):
                     if message.WhichOneof("kind") in RESPONSE_KINDS:
                         raise InvalidArgument("an answer came as a request")
@@ -68,7 +68,7 @@ class RaftService(rpc.RaftServicer):
         self, request_iterator: AsyncIterator[pb.RaftSnapshotPart], context: grpc.aio.ServicerContext[Any, Any]
     ) -> pb.RaftSnapshotReceipt:
         """Receives a snapshot from the leader. gRPC's flow control slows the leader down to the speed of our disk."""
-        node_id = self._caller(context)
+        node_id = self._authenticated_caller_id(context)
         store = self._links.snapshots
         assert store is not None
         offer, received = pb.RaftSnapshotOffer(), 0
@@ -78,30 +78,30 @@ class RaftService(rpc.RaftServicer):
                 if incoming is None:
                     offer.CopyFrom(part.offer)
                     name = file_name(offer.index, offer.index_term)
-                    incoming = stack.enter_context(await _in_thread(store.receive, name))
+                    incoming = stack.enter_context(await _run_to_completion_in_thread(store.begin_file, name))
                 received += len(part.data)
                 if received > offer.size:
                     raise InvalidArgument("the snapshot is longer than it was announced")
-                await _in_thread(incoming.add, part.data)
+                await _run_to_completion_in_thread(incoming.add, part.data)
                 raise_if_cancelled()
             if incoming is None or received != offer.size:
                 raise InvalidArgument("the snapshot is shorter than it was announced")
-            await _in_thread(incoming.finish)
+            await _run_to_completion_in_thread(incoming.finish)
             raise_if_cancelled()
         self._links.post_snapshot(node_id, offer, file_name(offer.index, offer.index_term))
         return pb.RaftSnapshotReceipt()
 
-    def _caller(self, context: grpc.aio.ServicerContext[Any, Any]) -> str:
+    def _authenticated_caller_id(self, context: grpc.aio.ServicerContext[Any, Any]) -> str:
         """The id of the calling member. It comes from the connection's certificate, never from a message."""
         peer = peer_from_auth_context(context.auth_context())
         authorize(peer, Action.ACT_AS_MANAGER)
-        self._links.check_caller(peer.name, wanted_log(context.invocation_metadata()))
+        self._links.check_caller(peer.name, requested_log_id(context.invocation_metadata()))
         if self._links.receiver is None:
             raise Unavailable("this manager is starting or stopping; repeat later")
         return peer.name
 
 
-async def _in_thread[T](work: Callable[..., T], *arguments: Any) -> T:
+async def _run_to_completion_in_thread[T](work: Callable[..., T], *arguments: Any) -> T:
     """Runs `work` on a thread and returns its result. Waits for the thread even if the call is cancelled.
 
     Otherwise the caller would close the file while the thread still writes, perhaps into another file that got the same

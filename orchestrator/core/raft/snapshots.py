@@ -52,11 +52,11 @@ class SnapshotFile:
     configuration: pb.RaftConfiguration
 
 
-def _block(kind: int, data: bytes) -> bytes:
+def _encode_block(kind: int, data: bytes) -> bytes:
     return _BLOCK.pack(_MAGIC, kind, len(data), zlib.crc32(data, kind)) + data
 
 
-def _context(number: int) -> bytes:
+def _associated_data(number: int) -> bytes:
     return b"block %d" % number
 
 
@@ -84,7 +84,7 @@ class SnapshotStore:
                 self._directory.remove(name)
             elif name.endswith(_SUFFIX):
                 found = name
-        return None if found is None else self.describe(found)
+        return None if found is None else self.read_header(found)
 
     def write(
         self, index: int, term: int, configuration: pb.RaftConfiguration, chunks: Iterable[bytes]
@@ -97,7 +97,7 @@ class SnapshotStore:
     ) -> SnapshotFile:
         """Like `write`, but with any file name."""
         header = pb.RaftSnapshotHeader(schema=SCHEMA, index=index, term=term, configuration=configuration)
-        with self.receive(name) as incoming:
+        with self.begin_file(name) as incoming:
             incoming.add_block(_HEADER, header.SerializeToString())
             for chunk in chunks:
                 incoming.add_block(_STATE, zlib.compress(chunk, 1))
@@ -106,13 +106,13 @@ class SnapshotStore:
             incoming.finish()
         return SnapshotFile(name, index, term, configuration)
 
-    def receive(self, name: str) -> IncomingSnapshot:
+    def begin_file(self, name: str) -> IncomingSnapshot:
         """Starts a snapshot file under a temporary name. The file gets the name `name` only in `finish`."""
         return IncomingSnapshot(self._directory, name, next(self._attempts), self._sealer)
 
-    def received(self, name: str) -> SnapshotFile:
+    def verify_received(self, name: str) -> SnapshotFile:
         """Checks every block of a snapshot that came from another member. Raises SnapshotDamaged."""
-        snapshot = self.describe(name)
+        snapshot = self.read_header(name)
         for _ in self.chunks(snapshot):
             pass
         return snapshot
@@ -121,7 +121,7 @@ class SnapshotStore:
         """The state's bytes, as `StateMachine.capture` yielded them. Raises SnapshotDamaged."""
         file = self._directory.open(snapshot.name)
         try:
-            for kind, data in self._blocks(file, snapshot.name):
+            for kind, data in self._read_blocks(file, snapshot.name):
                 if kind == _STATE:
                     try:
                         yield zlib.decompress(data)
@@ -130,21 +130,21 @@ class SnapshotStore:
         finally:
             file.close()
 
-    def _blocks(self, file: StoredFile, name: str) -> Iterator[tuple[int, bytes]]:
+    def _read_blocks(self, file: StoredFile, name: str) -> Iterator[tuple[int, bytes]]:
         """All blocks, decrypted if necessary."""
         offset, number, kind = 0, 0, 0
         while kind != _END:
             kind, data, offset = self._read_block(file, name, offset)
             if kind == _SEALED:
                 try:
-                    yield _STATE, open_sealed(self._sealer, data, _context(number))
+                    yield _STATE, open_sealed(self._sealer, data, _associated_data(number))
                 except Sealed as error:
                     raise FailedPrecondition(f"snapshot {name}: {error}") from error
             else:
                 yield kind, data
             number += 1
 
-    def parts(self, snapshot: SnapshotFile) -> tuple[int, Iterator[bytes]]:
+    def open_for_transfer(self, snapshot: SnapshotFile) -> tuple[int, Iterator[bytes]]:
         """The decrypted size of the file, and its decrypted bytes in parts, for a transfer.
 
         The parts stay readable even if the file is removed meanwhile.
@@ -154,8 +154,8 @@ class SnapshotStore:
 
         def read() -> Iterator[bytes]:
             try:
-                for kind, data in self._blocks(file, snapshot.name):
-                    block = _block(kind, data)
+                for kind, data in self._read_blocks(file, snapshot.name):
+                    block = _encode_block(kind, data)
                     for start in range(0, len(block), PART_BYTES):
                         yield block[start : start + PART_BYTES]
             finally:
@@ -182,7 +182,7 @@ class SnapshotStore:
                 self._directory.remove(name)
         self._directory.sync()
 
-    def describe(self, name: str) -> SnapshotFile:
+    def read_header(self, name: str) -> SnapshotFile:
         """Reads the file's header. Raises SnapshotDamaged."""
         file = self._directory.open(name)
         try:
@@ -246,9 +246,9 @@ class IncomingSnapshot:
     def add_block(self, kind: int, data: bytes) -> None:
         assert self._file is not None
         if kind == _STATE and self._sealer is not None:
-            kind, data = _SEALED, self._sealer.seal(data, _context(self._number))
+            kind, data = _SEALED, self._sealer.seal(data, _associated_data(self._number))
         self._number += 1
-        block = _block(kind, data)
+        block = _encode_block(kind, data)
         self._file.write(self._offset, block)
         self._offset += len(block)
         if self._offset - self._synced >= _SYNC_BYTES:

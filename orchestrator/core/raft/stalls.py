@@ -29,7 +29,7 @@ class StallWatch:
         self._checked_at = time.monotonic()
         self.is_stalled = False
 
-    def advanced(self) -> None:
+    def record_progress(self) -> None:
         """Records that the log has advanced. Called by the tick thread."""
         self._missed = 0
 

@@ -12,7 +12,7 @@ def status_of(
     leader_id = leadership.leader_id
     reachable = core.connected_member_ids()
     if leadership.is_leader:  # a stopped process keeps its connections, but does not respond
-        reachable &= core.reachable()
+        reachable &= core.recently_responding_ids()
     own_id = core.own_id
     matched = {node.id: index for node, index in core.match_index.copy().items()} | {own_id: core.last_index}
     members = tuple(
@@ -39,4 +39,4 @@ def responding_members(core: Core) -> frozenset[str]:
 
     A new leader assumes at first that all members respond, so the connection is checked too.
     """
-    return core.reachable() & (core.connected_member_ids() | {core.own_id})
+    return core.recently_responding_ids() & (core.connected_member_ids() | {core.own_id})

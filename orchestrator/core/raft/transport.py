@@ -4,7 +4,7 @@ This fixes defect P of `pysyncobj` (see docs/internals/raft.md).
 
 Each member opens one stream to every other member for its requests, and the responses come back on it. This module has
 the client side, which runs on its own threads. So a leader's heartbeats go out even if its event loop is busy. The
-server side (`service`) runs on the manager's event loop. While that loop is blocked, `is_receiving` is False, because
+server side (`service`) runs on the manager's event loop. While that loop is blocked, `can_receive` is False, because
 silence then proves nothing. Snapshots use separate channels.
 """
 
@@ -70,7 +70,7 @@ class _Link:
         if not self.up:
             return False
         if self._outgoing.qsize() > _MAX_QUEUED:
-            self._hang_up()
+            self._cancel_stream()
             return False
         self._outgoing.put(message)
         return True
@@ -78,14 +78,14 @@ class _Link:
     def stop(self) -> None:
         self._stopping.set()
         self.probe.close()
-        self._hang_up()
+        self._cancel_stream()
 
     def redial(self, address: str) -> None:
         """Opens a new connection, to `address`."""
         self._next_address = address
-        self._hang_up()
+        self._cancel_stream()
 
-    def _hang_up(self) -> None:
+    def _cancel_stream(self) -> None:
         self._outgoing.put(None)
         call = self._call
         if call is not None:
@@ -96,18 +96,18 @@ class _Link:
         waits = _REDIAL.delays(self._transport.rng)
         while not self._stopping.is_set():
             try:
-                was_up = self._exchange()
+                was_up = self._run_stream()
                 error_text = ""
             except SwarmError as error:
                 was_up, error_text = False, str(error)
             except grpc.RpcError as error:
-                was_up, error_text = self.up, _describe(error)
-                self._transport.post_refusal(from_rpc(error))
+                was_up, error_text = self.up, _describe_rpc_error(error)
+                self._transport.stop_if_history_was_cut(from_rpc(error))
             except Exception as error:  # noqa: BLE001 – out of threads or file descriptors, which is temporary, so the link must retry
                 was_up, error_text = False, repr(error)
             if self.up:
                 self.up = False
-                self._transport.post_down(self)
+                self._transport.post_link_down(self)
             if was_up:
                 logged.clear()
                 waits = _REDIAL.delays(self._transport.rng)
@@ -117,9 +117,9 @@ class _Link:
             self._stopping.wait(next(waits))
         self._close_channel()
 
-    def _exchange(self) -> bool:
+    def _run_stream(self) -> bool:
         """Runs one stream from its opening to its end. True if it was usable."""
-        channel = self._channel_with(self._transport.tls())
+        channel = self._get_channel(self._transport.tls())
         outgoing = self._outgoing = queue.SimpleQueue()
         reassembly = Reassembly()
         try:
@@ -129,7 +129,7 @@ class _Link:
             for frame in self._call:
                 if not self.up:
                     self.up = True  # the peer's first frame shows that it takes part
-                    self._transport.post_up(self)
+                    self._transport.post_link_up(self)
                     # It searches all sockets, and a manager may have thousands. Responses must not wait for that.
                     threading.Thread(target=probe_servers, name="raft-probes", daemon=True).start()
                 for message in reassembly.add(frame):
@@ -145,15 +145,15 @@ class _Link:
         If gRPC finds no thread for a channel, the channel hangs forever, even in `close` and in its finalizer. So we
         first check that a thread can be started. If gRPC still fails, we keep the channel forever and never close it.
         """
-        threading.Thread(target=_nothing, daemon=True).start()
+        threading.Thread(target=_do_nothing, daemon=True).start()
         try:
-            return rpc.RaftStub(channel).Exchange(self._frames(outgoing), metadata=log_id_metadata(self.node))
+            return rpc.RaftStub(channel).Exchange(self._outgoing_frames(outgoing), metadata=log_id_metadata(self.node))
         except RuntimeError:
             self._transport.stuck_channels.append(channel)
             self._channel = None
             raise
 
-    def _channel_with(self, tls: TlsMaterial) -> grpc.Channel:
+    def _get_channel(self, tls: TlsMaterial) -> grpc.Channel:
         """The channel to the peer. gRPC reconnects it by itself; only another certificate or address needs a new one."""
         chosen, self._next_address = self._next_address, ""
         if self._channel is None or tls != self._tls or chosen or self.address != self.node.address:
@@ -167,7 +167,7 @@ class _Link:
             self._channel.close()
             self._channel = None
 
-    def _frames(self, outgoing: queue.SimpleQueue[pb.RaftMessage | None]) -> Iterator[pb.RaftFrame]:
+    def _outgoing_frames(self, outgoing: queue.SimpleQueue[pb.RaftMessage | None]) -> Iterator[pb.RaftFrame]:
         """Sends the queued messages in bundles. gRPC asks for the next frame when the peer has read enough."""
         while (message := outgoing.get()) is not None:
             bundle, size, last = [message], message.ByteSize(), False
@@ -181,7 +181,7 @@ class _Link:
             for frame in frames(bundle):
                 yield frame
                 if frame.more:
-                    self._transport.post_reading(self)
+                    self._transport.post_peer_is_reading(self)
             if last:
                 return
 
@@ -205,13 +205,13 @@ class GrpcLinks(Links):
 
     # ---- lifecycle
 
-    def started(self, loop: asyncio.AbstractEventLoop) -> None:
+    def attach_to_loop(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         # A thread that waits for gRPC wakes ten times a second, only so that old Pythons notice signals. No option stops
         # that, and `grpc.aio` on a second event loop would wake both loops for each message of the process.
         grpc._common.MAXIMUM_WAIT_TIMEOUT = _LONGEST_WAIT
 
-    def stopped(self) -> None:
+    def close_all(self) -> None:
         """Closes all links. Called on the event loop after the tick thread has ended."""
         self.receiver = None
         for link in self._links.values():
@@ -220,7 +220,7 @@ class GrpcLinks(Links):
             session.replaced = True
             session.changed.set()
 
-    def ping_loop(self) -> None:
+    def ping_event_loop(self) -> None:
         """Measures whether the event loop runs. The tick thread calls this, so an idle loop needs no timer for it."""
         now = self.clock.monotonic()
         if self._loop is not None and not self._is_pinging and now >= self._pinged_at + _PING_PERIOD:
@@ -238,7 +238,7 @@ class GrpcLinks(Links):
     def _loop_delay(self) -> float:
         return self.clock.monotonic() - self._pinged_at if self._is_pinging else 0.0
 
-    def is_receiving(self) -> bool:
+    def can_receive(self) -> bool:
         return self._loop_delay() <= _LOOP_LATE and self.clock.monotonic() >= self._late_until
 
     # ---- the core's side, on the tick thread
@@ -269,7 +269,7 @@ class GrpcLinks(Links):
         link = self._links.get(node_id)
         return link is not None and link.send(message)
 
-    def lives(self, node_id: str, timeout: float) -> bool | None:
+    def is_process_alive(self, node_id: str, timeout: float) -> bool | None:
         link = self._links.get(node_id)
         return link is not None and link.probe.lives(timeout)
 
@@ -291,18 +291,18 @@ class GrpcLinks(Links):
         delivered = False
         try:
             assert self.snapshots is not None
-            size, parts = self.snapshots.parts(snapshot)
+            size, parts = self.snapshots.open_for_transfer(snapshot)
             offer = pb.RaftSnapshotOffer(term=term, index=snapshot.index, index_term=snapshot.term, size=size)
             channel = open_blocking_channel(node.address, self.tls(), node.id)
             try:
                 rpc.RaftStub(channel).InstallSnapshot(
-                    _snapshot_parts(offer, parts), timeout=_SNAPSHOT_TIMEOUT, metadata=log_id_metadata(node)
+                    _as_part_messages(offer, parts), timeout=_SNAPSHOT_TIMEOUT, metadata=log_id_metadata(node)
                 )
                 delivered = True
             finally:
                 channel.close()
         except grpc.RpcError as error:
-            log.warning("the snapshot for manager %s was not delivered: %s", node.id, _describe(error))
+            log.warning("the snapshot for manager %s was not delivered: %s", node.id, _describe_rpc_error(error))
         except (OSError, SwarmError) as error:
             log.warning("the snapshot for manager %s could not be sent: %s", node.id, error)
         finally:  # always report the end: until then the leader starts no other transfer to this member
@@ -314,19 +314,19 @@ class GrpcLinks(Links):
 
     # ---- from the links' threads and the event loop
 
-    def post_up(self, link: _Link) -> None:
+    def post_link_up(self, link: _Link) -> None:
         self.post(self._deliver_if_current_link, "link_up", link)
 
-    def post_down(self, link: _Link) -> None:
+    def post_link_down(self, link: _Link) -> None:
         self.post(self._deliver_if_current_link, "link_down", link)
 
-    def post_refusal(self, refusal: SwarmError) -> None:
+    def stop_if_history_was_cut(self, refusal: SwarmError) -> None:
         """Stops this member if another member refused it with `HistoryCut`.
 
         Only a member that was recovered, or restored from a snapshot, refuses so. The agents follow that member.
         """
         if isinstance(refusal, HistoryCut):
-            self.post(_stop_with, refusal)
+            self.post(_raise_refusal, refusal)
 
     def _deliver_if_current_link(self, event: str, link: _Link, *arguments: Any) -> None:
         """Passes on an event, unless a newer link to the same member has replaced this one."""
@@ -347,15 +347,15 @@ class GrpcLinks(Links):
         if self.receiver is not None:
             self.receiver.message_received(node_id, message)
 
-    def post_alive(self, node_id: str) -> None:
-        self.post(self._deliver_peer_alive, node_id)
+    def post_peer_is_sending(self, node_id: str) -> None:
+        self.post(self._deliver_peer_is_sending, node_id)
 
-    def _deliver_peer_alive(self, node_id: str) -> None:
+    def _deliver_peer_is_sending(self, node_id: str) -> None:
         if self.receiver is not None:
-            self.receiver.peer_alive(node_id)
+            self.receiver.peer_is_sending(node_id)
 
-    def post_reading(self, link: _Link) -> None:
-        self.post(self._deliver_if_current_link, "peer_reading", link)
+    def post_peer_is_reading(self, link: _Link) -> None:
+        self.post(self._deliver_if_current_link, "peer_is_reading", link)
 
     def post_snapshot(self, node_id: str, offer: pb.RaftSnapshotOffer, name: str) -> None:
         self.post(self._deliver_snapshot, node_id, offer, name)
@@ -375,11 +375,11 @@ class GrpcLinks(Links):
     def close_session(self, node_id: str, session: ResponseQueue) -> None:
         if self._sessions.get(node_id) is session:
             del self._sessions[node_id]
-            self.post(self._deliver_peer_gone, node_id)
+            self.post(self._deliver_peer_disconnected, node_id)
 
-    def _deliver_peer_gone(self, node_id: str) -> None:
+    def _deliver_peer_disconnected(self, node_id: str) -> None:
         if self.receiver is not None:
-            self.receiver.peer_gone(node_id)
+            self.receiver.peer_disconnected(node_id)
 
 
 def log_id_metadata(node: MemberNode) -> tuple[tuple[str, str], ...]:
@@ -387,27 +387,27 @@ def log_id_metadata(node: MemberNode) -> tuple[tuple[str, str], ...]:
     return ((_LOG_KEY, node.log_id),)
 
 
-def wanted_log(metadata: Iterable[tuple[str, str | bytes]] | None) -> str:
+def requested_log_id(metadata: Iterable[tuple[str, str | bytes]] | None) -> str:
     """The id of the log that a call is for. Empty if the caller does not know it."""
     return next((str(value) for key, value in metadata or () if key == _LOG_KEY), "")
 
 
-def _snapshot_parts(offer: pb.RaftSnapshotOffer, parts: Iterator[bytes]) -> Iterator[pb.RaftSnapshotPart]:
+def _as_part_messages(offer: pb.RaftSnapshotOffer, parts: Iterator[bytes]) -> Iterator[pb.RaftSnapshotPart]:
     first = True
     for data in parts:
         yield pb.RaftSnapshotPart(offer=offer if first else None, data=data)
         first = False
 
 
-def _nothing() -> None:
+def _do_nothing() -> None:
     """Does nothing; see `_Link._open_call`."""
 
 
-def _stop_with(refusal: HistoryCut) -> None:
+def _raise_refusal(refusal: HistoryCut) -> None:
     """Stops this member: on the tick thread, every exception is final."""
     raise refusal
 
 
-def _describe(error: grpc.RpcError) -> str:
+def _describe_rpc_error(error: grpc.RpcError) -> str:
     details = getattr(error, "details", None)
     return str(details() if callable(details) else error) or type(error).__name__

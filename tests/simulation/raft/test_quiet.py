@@ -69,7 +69,7 @@ def test_all_members_count_as_reachable_throughout_a_pause() -> None:
     made, leader, *_ = in_a_pause()
     for _ in range(100):
         made.step(faults=False, clients=False)
-        assert leader.core.reachable() == made.hosts.keys()
+        assert leader.core.recently_responding_ids() == made.hosts.keys()
 
 
 def test_a_cut_off_leader_is_replaced_after_the_pause_and_steps_down() -> None:

@@ -112,7 +112,7 @@ def test_members_that_are_often_too_busy_to_hear_answers_elect_a_leader_soon(mon
     made, leader, one, other = settled()
     for host in (one, other):
         looks = itertools.count(1)
-        monkeypatch.setattr(host.core, "is_receiving", lambda looks=looks: next(looks) % 8 == 0)
+        monkeypatch.setattr(host.core, "can_receive", lambda looks=looks: next(looks) % 8 == 0)
         made.network.cut(leader.name, host.name, both=True)
     began = made.now
     while RaftRole.LEADER not in (one.core.role, other.core.role):
@@ -207,7 +207,7 @@ def test_a_leader_that_did_not_run_does_not_take_old_answers_for_later_ones() ->
 def test_who_may_not_stand_for_election_notices_the_silence_all_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
     """A manager without room named a leader that was long gone, and `swarm recover` was refused there because of it."""
     made, leader, one, other = settled()
-    monkeypatch.setattr(other.core.journal, "has_margin", lambda: False)
+    monkeypatch.setattr(other.core.journal, "has_room_for_vote", lambda: False)
     for host in (leader, one):
         made.network.cut(host.name, other.name, both=True)
     for _ in range(100):
@@ -236,7 +236,7 @@ def test_a_tick_waits_where_there_is_nothing_to_do_yet(monkeypatch: pytest.Monke
         monkeypatch.setattr(host.links, "deliver", waits.append)
     one.core._installing = pb.RaftSnapshotOffer(index=1000)
     one.core.set_commit_index(one.core.applied_index() + 1)
-    monkeypatch.setattr(leader.core, "_is_ready", lambda: False)
+    monkeypatch.setattr(leader.core, "_is_ready_leader", lambda: False)
     leader.core.read(lambda _: None)
     leader.core.set_next_heartbeat(leader.core.clock() + 1.0)
     for host in (leader, one):

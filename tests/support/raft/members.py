@@ -109,7 +109,7 @@ class Lab:
             else:
                 await manager.join(*self.managers)
             self.managers.append(manager)
-        core = self.managers[0].node._running()
+        core = self.managers[0].node._running_core()
         await until(
             lambda: core.history.current_index <= core.commit_index
         )  # the last change is not under way any more

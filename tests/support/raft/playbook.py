@@ -258,7 +258,7 @@ class _Links(Links):
     def disconnect(self, node_id: str) -> None:
         pass
 
-    def lives(self, node_id: str, timeout: float) -> bool:
+    def is_process_alive(self, node_id: str, timeout: float) -> bool:
         return False
 
     def transmit(self, node_id: str, message: pb.RaftMessage) -> bool:

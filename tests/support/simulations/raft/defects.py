@@ -65,7 +65,7 @@ def always_truncate() -> Iterator[None]:
 
     def take(self: Replication, message: pb.AppendEntries, answer: pb.AppendResponse) -> int:
         end = message.previous_index + len(message.terms)
-        if message.previous_index >= self.base_index and not self._matches(
+        if message.previous_index >= self.base_index and not self._check_previous_entry(
             message.previous_index, message.previous_term, answer
         ):
             return 0
@@ -73,7 +73,7 @@ def always_truncate() -> Iterator[None]:
         answer.success, answer.match_index = True, max(end, self.base_index)
         return max(end, self.base_index)
 
-    with _patched(Replication, "_take", take):
+    with _patched(Replication, "_accept_entries", take):
         yield
 
 
@@ -116,7 +116,7 @@ def journal_thrown_away() -> Iterator[None]:
             self.reset(index, term, configuration)
         self.base_configuration = configuration
 
-    with _patched(Journal, "align", align):
+    with _patched(Journal, "align_with_snapshot", align):
         yield
 
 
@@ -133,7 +133,7 @@ def compaction_in_place() -> Iterator[None]:
             self.sync()
             for command, index, term in kept:
                 self._entries.append((command, index, term))
-                self._record(records.Kind.ENTRY, command, index, term)
+                self._queue_record(records.Kind.ENTRY, command, index, term)
 
     with _patched(Journal, "deleteEntriesTo", rewrite):
         yield
@@ -196,16 +196,16 @@ def nothing_synced() -> Iterator[None]:
 @contextmanager
 def two_changes_at_once() -> Iterator[None]:
     """K: nothing keeps a second change of the members from beginning before the first is committed."""
-    original = Core._begin_change
+    original = Core._append_configuration
 
     def begin(self: Core, change: Any, proposal: Proposal) -> None:
         with (
             mock.patch.object(type(self.history), "current_index", 0),
-            mock.patch.object(Core, "_is_ready", lambda _: True),
+            mock.patch.object(Core, "_is_ready_leader", lambda _: True),
         ):
             original(self, change, proposal)
 
-    with _patched(Core, "_begin_change", begin):
+    with _patched(Core, "_append_configuration", begin):
         yield
 
 
@@ -223,15 +223,15 @@ def reads_without_proof() -> Iterator[None]:
 @contextmanager
 def wrong_answers() -> Iterator[None]:
     """M: a leader that is deposed reports to its clients that nothing was written."""
-    original = Core._lost_leadership
+    original = Core._on_leadership_lost
 
     def lost(self: Core) -> None:
-        for waiting in self.waiting().values():
+        for waiting in self.waiting_proposals().values():
             for _, proposal in waiting:
                 proposal.end(Unavailable("leadership changed"))
         original(self)
 
-    with _patched(Core, "_lost_leadership", lost):
+    with _patched(Core, "_on_leadership_lost", lost):
         yield
 
 

@@ -261,7 +261,7 @@ class Host:
         name = file_name(offer.index, offer.index_term)
         self.promises.received.add(name)
         try:
-            with self.core.snapshots.receive(name) as incoming:
+            with self.core.snapshots.begin_file(name) as incoming:
                 incoming.add(data)
                 incoming.finish()
         except Crashed:
@@ -283,7 +283,7 @@ class Host:
                 self.world.ran_no_code()
                 self.world.violated(f"{self.name} met hostile bytes: {type(error).__name__}: {error}")
         try:
-            with self.core.snapshots.receive(file_name(1 << 40, 1)) as incoming:
+            with self.core.snapshots.begin_file(file_name(1 << 40, 1)) as incoming:
                 incoming.add(BOMB)
                 incoming.finish()
         except SnapshotDamaged, DiskFull:
@@ -376,13 +376,13 @@ class CheckedCore(Core):
             self.promises.vote = (vote.term, node_id)
         return sent
 
-    def _compact(self, snapshot: SnapshotFile) -> None:
+    def _compact_log(self, snapshot: SnapshotFile) -> None:
         self.counts["snapshot taken"] += 1
-        super()._compact(snapshot)
+        super()._compact_log(snapshot)
 
-    def _installed(self, snapshot: SnapshotFile) -> None:
+    def _finish_installing(self, snapshot: SnapshotFile) -> None:
         self.counts["snapshot installed"] += 1
-        super()._installed(snapshot)
+        super()._finish_installing(snapshot)
         self.promises.stored = min(self.promises.stored, self.last_index)
 
     def log_truncated(self, index: int) -> None:

@@ -42,7 +42,7 @@ def new_logs_are_old_members() -> Iterator[None]:
 @contextmanager
 def strangers_vote() -> Iterator[None]:
     """As above; and it also votes before any configuration names it."""
-    with new_logs_are_old_members(), mock.patch.object(Elections, "is_named", lambda _: True):
+    with new_logs_are_old_members(), mock.patch.object(Elections, "is_in_own_configuration", lambda _: True):
         yield
 
 

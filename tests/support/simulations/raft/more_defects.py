@@ -29,8 +29,8 @@ def applied_after_the_callbacks() -> Iterator[None]:
             index = self.applied_index() + 1
             entry = self.entry(index)
             assert entry is not None
-            outcome = self._apply(entry[0], index)
-            for term, proposal in self.waiting().pop(index, ()):
+            outcome = self._apply_entry(entry[0], index)
+            for term, proposal in self.waiting_proposals().pop(index, ()):
                 proposal.end(outcome if term == entry[2] else overwritten_error())
             self.set_applied_index(index)
         self._expire_proposals()
@@ -89,8 +89,8 @@ def members_known_when_applied() -> Iterator[None]:
             self.configuration_appended(index, configuration)
         return original(self, command, index)
 
-    original = Core._apply
-    with mock.patch.object(Core, "_read_history", read), mock.patch.object(Core, "_apply", apply):
+    original = Core._apply_entry
+    with mock.patch.object(Core, "_read_configuration_history", read), mock.patch.object(Core, "_apply_entry", apply):
         yield
 
 
@@ -127,7 +127,7 @@ def batches_reset_one_another() -> Iterator[None]:
     with (
         mock.patch.object(Replication, "_on_append_response", respond),
         mock.patch.object(Replication, "_send_to", send),
-        mock.patch.object(Replication, "_matches", matches),
+        mock.patch.object(Replication, "_check_previous_entry", matches),
     ):
         yield
 
@@ -152,10 +152,10 @@ def snapshots_on_the_tick_thread() -> Iterator[None]:
     """O: the whole state is written while nothing else happens."""
 
     def take(self: Core, done: Any = None) -> None:
-        index, term, configuration, produce = self.view()
+        index, term, configuration, produce = self.capture_applied_state()
         snapshot = self.snapshots.write(index, term, configuration, produce())
         self.snapshots.remove_older(index)
-        self._compact(snapshot)
+        self._compact_log(snapshot)
 
     with mock.patch.object(Core, "take_snapshot", take):
         yield

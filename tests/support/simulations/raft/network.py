@@ -81,7 +81,7 @@ class VirtualLinks(Links):
             return False
         return self.world.network.send(self.name, node_id, host.encode(message), host.spent)
 
-    def lives(self, node_id: str, timeout: float) -> bool | None:
+    def is_process_alive(self, node_id: str, timeout: float) -> bool | None:
         return self.world.network.connects(self.name, node_id)
 
     def transmit_snapshot(self, node_id: str, snapshot: SnapshotFile, term: int) -> bool:

@@ -57,7 +57,7 @@ class Streams(Network):
         if (source, target) in self.up and not self._is_cut(source, target):
             host = self._world.hosts.get(target)
             if host is not None and host.core is not None:
-                host.links.post(host.core.peer_gone, source)
+                host.links.post(host.core.peer_disconnected, source)
         super().hang_up(source, target)
 
 
@@ -130,7 +130,7 @@ class Rounds(World):
     def ready_leader(self, near: str | None = None) -> Node | None:
         """The newest leader that serves. `near`: among those that this member reaches."""
         running = [host for host in self.hosts.values() if host.core is not None and host.paused_until <= self.now]
-        found = [host for host in running if host.core._is_ready()]
+        found = [host for host in running if host.core._is_ready_leader()]
         if near is not None:
             found = [host for host in found if host.room == self.hosts[near].room]
         return max(found, key=lambda host: host.core.term, default=None)

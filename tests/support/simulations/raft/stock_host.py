@@ -172,7 +172,7 @@ class StockCore:
 
     def read(self, done: Callable[[int | None], None]) -> None:
         """All that the library offers: a member that believes it leads answers from its own state."""
-        done(self.applied_index() if self._is_ready() else None)
+        done(self.applied_index() if self._is_ready_leader() else None)
 
     def transfer_leadership(self, target: str | None, _: float, done: Callable[[SwarmError | None], None]) -> None:
         self.member.transferLeadership(MemberNode(target) if target else None)
@@ -247,7 +247,7 @@ class StockCore:
             current_index=0, current=membership.initial_configuration(Member(name, f"{name}:1") for name in names)
         )
 
-    def _is_ready(self) -> bool:
+    def _is_ready_leader(self) -> bool:
         own_entry = self._of("noopIDx")
         return self.role is RaftRole.LEADER and own_entry is not None and self.applied_index() >= own_entry
 

@@ -176,7 +176,7 @@ class World:
         if any(host.core is None for host in self.hosts.values()):
             return False
         leading = [host.core for host in self.hosts.values() if host.core.role is RaftRole.LEADER]
-        if len(leading) != 1 or not leading[0]._is_ready():
+        if len(leading) != 1 or not leading[0]._is_ready_leader():
             return False
         inside = [self.hosts[m.node_id].core for m in leading[0].history.current.members]
         return (

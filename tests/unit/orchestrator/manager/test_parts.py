@@ -123,7 +123,7 @@ async def test_a_manager_asks_to_be_a_member_again_and_says_what_it_supports(
     monkeypatch.setattr(joining, "join_cluster", ask)
     consensus: Any = SimpleNamespace(
         member=ME,
-        heard={},
+        announced_addresses={},
         leadership=lambda: Leadership(1, leader, False, False),
         members=lambda: (Member("m2", "192.0.2.2:2378"), known),
         on_leadership=lambda _: None,

@@ -18,7 +18,7 @@ class Leader:
         for _ in range(heartbeats):
             self.now += self.adaptive.timings.heartbeat
             for node_id, seconds in answers.items():
-                self.adaptive.answered(node_id, seconds, self.now)
+                self.adaptive.record_response_time(node_id, seconds, self.now)
             self.adaptive.adjust(answers, needed)
         return self.adaptive.timings.election_min
 
@@ -65,4 +65,4 @@ def test_followers_wait_as_long_as_the_leader_counts_on_also_if_they_lead_next()
 
 def test_only_fast_managers_pause_for_several_periods() -> None:
     usual = Timings(quiet_periods=5)
-    assert [usual.slower(factor).quiet_periods for factor in (1, 2)] == [5, 1]
+    assert [usual.scaled_by(factor).quiet_periods for factor in (1, 2)] == [5, 1]

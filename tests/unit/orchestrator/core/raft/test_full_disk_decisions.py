@@ -2,7 +2,7 @@
 
 import pytest
 
-from orchestrator.core.raft.full_disks import Voter, successor, why_no_majority_can_write
+from orchestrator.core.raft.full_disks import Voter, choose_new_leader, why_no_majority_can_write
 
 
 def voters(states: str) -> list[Voter]:
@@ -18,7 +18,7 @@ def voters(states: str) -> list[Voter]:
     [("fww", "m3"), ("fwf", None), ("fwa", None), ("f", None), ("fw", None), ("fwwwa", "m4"), ("fwwfa", None)],
 )
 def test_the_next_leader_has_room_and_a_majority_without_the_first(states: str, expected: str | None) -> None:
-    assert successor(voters(states), "m1") == expected
+    assert choose_new_leader(voters(states), "m1") == expected
 
 
 @pytest.mark.parametrize("states", ["www", "wwa", "waa", "wwf", "fww"])

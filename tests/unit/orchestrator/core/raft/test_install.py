@@ -61,14 +61,14 @@ def served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[RaftService
     links = GrpcLinks("a", lambda: TlsMaterial(b"", b"", b""), SystemClock(), random.Random(1))
     disk = SlowDirectory(tmp_path / "raft")
     links.snapshots = SnapshotStore(disk)
-    monkeypatch.setattr(service.RaftService, "_caller", lambda *_: "b")
+    monkeypatch.setattr(service.RaftService, "_authenticated_caller_id", lambda *_: "b")
     return RaftService(links), disk
 
 
 async def parts(path: Path) -> AsyncIterator[pb.RaftSnapshotPart]:
     """A snapshot as a leader sends it."""
     store = SnapshotStore(LocalDirectory(path))
-    size, pieces = store.parts(store.write(5, 1, pb.RaftConfiguration(), [b"state"]))
+    size, pieces = store.open_for_transfer(store.write(5, 1, pb.RaftConfiguration(), [b"state"]))
     offer = pb.RaftSnapshotOffer(term=1, index=5, index_term=1, size=size)
     for piece in pieces:
         yield pb.RaftSnapshotPart(offer=offer, data=piece)

@@ -187,7 +187,7 @@ def journal_file(disk: VirtualDirectory) -> str:
 
 
 def positions(data: bytes) -> Iterator[int]:
-    scan = records.Scan(data, 1)
+    scan = records.SegmentScan(data, 1)
     for _ in scan:
         yield scan.end
 
@@ -271,7 +271,7 @@ def test_the_log_is_fitted_to_the_newest_snapshot(index: int, term: int, outcome
     disk = VirtualDirectory(random.Random(1))
     filled(disk)
     journal = Journal(disk, INITIAL)
-    journal.align(index, term, INITIAL, keep=2)
+    journal.align_with_snapshot(index, term, INITIAL, keep=2)
     if outcome == "keeps":
         assert journal[-1][1] == 11
         assert journal[0][1] == 3
@@ -286,7 +286,7 @@ def test_a_missing_snapshot_is_refused() -> None:
     journal = Journal(disk, INITIAL)
     journal.deleteEntriesTo(6)
     with pytest.raises(JournalDamaged, match="a snapshot file is missing"):
-        journal.align(3, 1, INITIAL, keep=2)
+        journal.align_with_snapshot(3, 1, INITIAL, keep=2)
 
 
 def test_gaps_are_a_defect_of_ours() -> None:

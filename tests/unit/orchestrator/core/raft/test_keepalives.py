@@ -4,24 +4,24 @@ import queue
 
 from swarm.v1 import raft_pb2 as pb
 
-from orchestrator.core.raft.keepalives import MAX_KEEPALIVE_SECONDS, Presence
+from orchestrator.core.raft.keepalives import MAX_KEEPALIVE_SECONDS, KeepaliveSender
 from tests.support.clock import ManualClock
 from tests.support.waiting import TIMEOUT, eventually
 
 
 def test_its_thread_sleeps_between_two_syncs_and_keeps_sending_during_each() -> None:
     clock, sent = ManualClock(), {peer: queue.SimpleQueue() for peer in "bc"}
-    presence = Presence(lambda peer, message: sent[peer].put(message), 0.001, clock.monotonic)
-    presence.start()
+    sender = KeepaliveSender(lambda peer, message: sent[peer].put(message), 0.001, clock.monotonic)
+    sender.start()
     for peer, messages in sent.items():
-        presence.begin([peer], pb.RaftMessage())
+        sender.begin([peer], pb.RaftMessage())
         clock.advance(1)
         for _ in range(3):
             messages.get(timeout=TIMEOUT)
-        presence.end()
-        eventually(lambda: not presence._has_work.is_set())
-    presence.stop()
-    eventually(lambda: not presence._thread.is_alive())
+        sender.end()
+        eventually(lambda: not sender._has_work.is_set())
+    sender.stop()
+    eventually(lambda: not sender._thread.is_alive())
 
 
 def test_it_speaks_only_while_the_disk_holds_the_member_for_long() -> None:
@@ -32,20 +32,20 @@ def test_it_speaks_only_while_the_disk_holds_the_member_for_long() -> None:
         return True
 
     message = pb.RaftMessage(append_entries=pb.AppendEntries(term=7, presence_only=True))
-    presence = Presence(transmit, 0.05, clock.monotonic)
-    presence.send_keepalives()
-    presence.begin(["b", "c"], message)
-    presence.send_keepalives()
+    sender = KeepaliveSender(transmit, 0.05, clock.monotonic)
+    sender.send_keepalives()
+    sender.begin(["b", "c"], message)
+    sender.send_keepalives()
     assert sent == []
     clock.advance(0.06)
-    presence.send_keepalives()
+    sender.send_keepalives()
     assert sent == [("b", 7, True), ("c", 7, True)]
     clock.advance(MAX_KEEPALIVE_SECONDS)
-    presence.send_keepalives()
+    sender.send_keepalives()
     assert len(sent) == 2  # a disk that hangs for good costs the leadership
-    presence.end()
-    presence.begin(["b"], message)
-    presence.end()
+    sender.end()
+    sender.begin(["b"], message)
+    sender.end()
     clock.advance(0.06)
-    presence.send_keepalives()
+    sender.send_keepalives()
     assert len(sent) == 2

@@ -348,7 +348,7 @@ def fill_disk(patched: pytest.MonkeyPatch, manager: Manager) -> None:
 
 async def counted_out(leader: Manager, gone: Manager) -> None:
     """Until the leader does not count on the last answers of `gone` any more. The longer the host stands still, the later."""
-    await until(lambda: gone.name not in leader.node._running().reachable())
+    await until(lambda: gone.name not in leader.node._running_core().recently_responding_ids())
 
 
 async def test_a_leader_whose_disk_is_full_hands_over_and_takes_part_again_when_there_is_room(

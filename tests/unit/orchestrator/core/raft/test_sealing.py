@@ -73,15 +73,15 @@ def test_a_snapshot_travels_between_members_with_different_keys() -> None:
     source, sealed, plain = SnapshotStore(disks[0], key(1)), SnapshotStore(disks[1], key(2)), SnapshotStore(disks[2])
     snapshot = source.write(7, 2, INITIAL, chunks)
     for target in (sealed, plain):
-        size, parts = source.parts(snapshot)
+        size, parts = source.open_for_transfer(snapshot)
         data = list(parts)
         assert sum(map(len, data)) == size
-        with target.receive(snapshot.name) as incoming:
+        with target.begin_file(snapshot.name) as incoming:
             for part in data:
                 incoming.add(part[:10])
                 incoming.add(part[10:])
             incoming.finish()
-        assert list(target.chunks(target.received(snapshot.name))) == chunks
+        assert list(target.chunks(target.verify_received(snapshot.name))) == chunks
     assert SECRET not in stored(disks[0]) + stored(disks[1])
     with pytest.raises(FailedPrecondition):
         list(SnapshotStore(disks[0], key(3)).chunks(snapshot))
@@ -90,14 +90,14 @@ def test_a_snapshot_travels_between_members_with_different_keys() -> None:
 def test_a_snapshot_that_arrives_damaged_or_cut_is_refused() -> None:
     source = SnapshotStore(VirtualDirectory(random.Random(1)))
     snapshot = source.write(7, 2, INITIAL, [b"x" * 1000])
-    data = b"".join(source.parts(snapshot)[1])
+    data = b"".join(source.open_for_transfer(snapshot)[1])
     flipped = bytearray(data)
     flipped[60] ^= 1
     target = SnapshotStore(VirtualDirectory(random.Random(2)))
-    with pytest.raises(SnapshotDamaged), target.receive(snapshot.name) as incoming:
+    with pytest.raises(SnapshotDamaged), target.begin_file(snapshot.name) as incoming:
         incoming.add(bytes(flipped))
         incoming.finish()
-    with pytest.raises(SnapshotDamaged), target.receive(snapshot.name) as incoming:
+    with pytest.raises(SnapshotDamaged), target.begin_file(snapshot.name) as incoming:
         incoming.add(data[:-5])
         incoming.finish()
     assert target.newest() is None

@@ -39,7 +39,7 @@ def test_members_may_come_and_go_while_a_caller_asks_which_are_reachable() -> No
     core: Any = SimpleNamespace(
         clock=lambda: 1.0, timings=SimpleNamespace(quorum=0.8), own_id="a", last_response=answers
     )
-    assert Configurations.reachable(core) == {"a", "b", "c"}
+    assert Configurations.recently_responding_ids(core) == {"a", "b", "c"}
 
 
 async def test_the_thread_of_a_link_does_not_poll_for_responses(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:

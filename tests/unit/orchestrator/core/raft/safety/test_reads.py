@@ -4,7 +4,7 @@ import pytest
 
 from orchestrator.core.consensus import Member
 from orchestrator.core.raft import membership
-from orchestrator.core.raft.reads import Reads
+from orchestrator.core.raft.reads import PendingReads
 from tests.support.raft.playbook import TIMINGS, Playbook, append, voters
 
 
@@ -72,10 +72,10 @@ def test_a_follower_refuses_reads() -> None:
 
 
 def test_a_confirmed_read_waits_until_its_commit_index_is_applied() -> None:
-    reads, answers = Reads(), []
+    reads, answers = PendingReads(), []
     reads.add(answers.append)
-    reads.ask(next_sequence=1, commit_index=7)
-    reads.settle(proven_sequence=1, applied_index=6)
+    reads.request_confirmation(next_sequence=1, commit_index=7)
+    reads.answer_confirmed(proven_sequence=1, applied_index=6)
     assert answers == []
-    reads.settle(proven_sequence=1, applied_index=7)
+    reads.answer_confirmed(proven_sequence=1, applied_index=7)
     assert answers == [7]
