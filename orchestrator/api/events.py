@@ -23,13 +23,13 @@ async def list_events(
 
     The first response comes at once, even if it has no events. Then the client knows where to resume after a lost
     connection."""
-    position = history.newest if request.only_new and not request.after else request.after
+    position = history.newest_index if request.only_new and not request.after else request.after
     matches = matcher(request.filters, _predicates())
-    with history.updates() as updates:
+    with history.watch_for_events() as updates:
         first = True
         while True:
             updates.clear()
-            found = history.after(position)
+            found = history.serialized_after(position)
             for response in _responses(found, request, position, lambda event: matches(event) and is_seen(event)):
                 position = response.index
                 if response.events or first:

@@ -210,7 +210,7 @@ class OverviewService(OverviewServicer):
     ) -> overview_pb2.ListAuditResponse:
         await self.audit.flush()
         await self._read()
-        return await asyncio.to_thread(list_audit, self.store.audit.all(), request)
+        return await asyncio.to_thread(list_audit, self.store.audit.serialized_records(), request)
 
     async def ReportAudit(
         self, request: overview_pb2.ReportAuditRequest, context: Context

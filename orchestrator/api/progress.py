@@ -43,7 +43,7 @@ def watched_progress(
         return measure_own_change(
             snapshot, change_of_command(service, request.version, request.revision_id), before, now
         )
-    release = snapshot.releases.numbered(service.spec.labels.get(STACK_LABEL, ""), request.release)
+    release = snapshot.releases.with_number(service.spec.labels.get(STACK_LABEL, ""), request.release)
     if release is None:
         return measure(snapshot, service, before, now)
     if release.state == RELEASE_STATE_SUPERSEDED:
@@ -57,7 +57,7 @@ def needed_of_user(
     """What a rollout needs from a user (`ServiceProgress.awaits_user`).
 
     A release waits for all the services that decide it."""
-    release = snapshot.releases.numbered(service.spec.labels.get(STACK_LABEL, ""), request.release)
+    release = snapshot.releases.with_number(service.spec.labels.get(STACK_LABEL, ""), request.release)
     others = (snapshot.services.by_name(each.name) for each in (release.services if release else ()) if each.decides)
     task = find_task_awaiting_user(snapshot, [service, *filter(None, others)], now)
     return "" if task is None else f"{name_of_task(task)} cannot start: {explain_wait(snapshot, task)}"

@@ -105,7 +105,7 @@ class StateComparer:
 
     async def _compare(self, member: Member) -> Difference:
         """How a member's state differs from this leader's. Raises SwarmError if the states were not compared."""
-        with self.store.recording() as states:
+        with self.store.record_snapshots() as states:
             theirs = await self.ask(member, HashStateRequest(min_index=states[0].index))
             if theirs.method != METHOD:
                 raise _OtherVersion(f"it runs {theirs.method}, and the leader {METHOD}")

@@ -125,7 +125,7 @@ def _add_tasks(page: Page, snapshot: Snapshot, counters: TaskCounters) -> None:
         if state not in (types.TASK_STATE_UNSPECIFIED, types.TASK_STATE_REMOVE):
             page.add(table.TASKS, 0, enum_word(types.TaskState.DESCRIPTOR, state))
     for service_id in snapshot.tasks.service_ids():
-        for (state, _, _), count in snapshot.tasks.states(service_id).items():
+        for (state, _, _), count in snapshot.tasks.count_by_state(service_id).items():
             page.add(table.TASKS, count, enum_word(types.TaskState.DESCRIPTOR, state))
     for step, histogram in counters.steps.items():
         page.put(table.TASK_SCHEDULING, histogram, step)
@@ -143,7 +143,7 @@ def _add_services(page: Page, snapshot: Snapshot, counters: TaskCounters, term: 
         page.add(table.TASKS_EXPECTED, 0 if is_job(service.spec) else counted.expected, *labels)
         page.add(table.TASKS_RUNNING, counted.running, *labels)
         page.add(table.TASKS_HEALTHY, counted.healthy, *labels)
-        page.add(table.TASKS_SERVING, snapshot.tasks.serving(service.id), *labels)
+        page.add(table.TASKS_SERVING, snapshot.tasks.count_serving(service.id), *labels)
         if not service.removing and (team := snapshot.teams.owner_of(service.spec.name)) is not None:
             page.add(table.SERVICE_TEAM, 1, *labels, team.spec.name)
         if clone_owning(snapshot, service.spec.name) and not service.removing:

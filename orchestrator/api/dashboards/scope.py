@@ -112,7 +112,7 @@ def _own_services(snapshot: Snapshot, caller: Peer) -> str:
     Names decide who owns a service, so this includes the removed ones."""
     if not is_team_member(caller):
         return model.ANY
-    prefixes = (prefix for team in snapshot.teams.specs(caller.teams) for prefix in prefixes_of(team))
+    prefixes = (prefix for team in snapshot.teams.specs_of_teams(caller.teams) for prefix in prefixes_of(team))
     return f"(?:{model.one_of(prefixes)})(?:[{SEPARATORS}].*)?"
 
 

@@ -48,7 +48,7 @@ def _paths(snapshot: Snapshot, chosen: Collection[str], partners: Mapping[str, S
     nodes = snapshot.nodes
     ready = (node for node in nodes if node.status.state == types.NODE_STATE_READY)
     managers = [node for node in ready if node.manager.address and not lost_address(node)]
-    serving = (service for service in snapshot.services if snapshot.tasks.serving(service.id))
+    serving = (service for service in snapshot.services if snapshot.tasks.count_serving(service.id))
     ingress = [port for one in serving for port in one.published_ports if port.mode != types.PUBLISH_MODE_HOST]
     cluster = snapshot.cluster or types.Cluster()
     # Behind outer load balancers, the ports may be open to these alone.

@@ -4,6 +4,6 @@ These are pure functions of a snapshot. Begin with `step`. It imports only `stor
 """
 
 from orchestrator.core.allocator.rotation import Rotation
-from orchestrator.core.allocator.step import STEP, step, waits
+from orchestrator.core.allocator.step import STEP, lacks_port_or_virtual_ip, step
 
-__all__ = ["STEP", "Rotation", "step", "waits"]
+__all__ = ["STEP", "Rotation", "lacks_port_or_virtual_ip", "step"]

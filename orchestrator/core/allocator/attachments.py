@@ -32,7 +32,7 @@ def attach_containers(snapshot: Snapshot, pool_of: Callable[[str], AddressPool |
         del changed.attachments[:]
         for request in wanted:
             known = next((result for result in kept if result.request == request), None)
-            if (answer := known or _allocate(snapshot, node, request, pool_of, owners())) is not None:
+            if (answer := known or _answer_request(snapshot, node, request, pool_of, owners())) is not None:
                 changed.attachments.append(answer)
         if changed != node:
             yield Update(changed)
@@ -46,7 +46,7 @@ def _node_ids_by_container(nodes: Iterable[Node]) -> dict[str, str]:
     }
 
 
-def _allocate(
+def _answer_request(
     snapshot: Snapshot,
     node: Node,
     request: AttachmentRequest,
@@ -78,7 +78,7 @@ def _allocate(
         if address is None:
             result.error = f'network "{network.spec.name}" has no free address'
         else:
-            result.attachment.CopyFrom(pool.attachment(address, request.names))
+            result.attachment.CopyFrom(pool.build_attachment(address, request.names))
     if result.error:
         result.error_kind = kind.__name__
     return result

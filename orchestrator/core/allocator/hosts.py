@@ -20,7 +20,7 @@ def ipv4(text: str) -> ipaddress.IPv4Address | None:
         return None
 
 
-def addresses_of(nodes: Iterable[Node]) -> list[ipaddress.IPv4Address]:
+def host_addresses_of(nodes: Iterable[Node]) -> list[ipaddress.IPv4Address]:
     """The IPv4 addresses that the nodes have in their own networks."""
     texts = (
         text
@@ -51,7 +51,7 @@ def first_node_in_subnet(
     subnet: ipaddress.IPv4Network, nodes: Iterable[Node]
 ) -> tuple[Node, ipaddress.IPv4Address] | None:
     """The first node that joined with an address in `subnet`, and that address."""
-    found = [(node, address) for node in nodes for address in addresses_of([node]) if address in subnet]
+    found = [(node, address) for node in nodes for address in host_addresses_of([node]) if address in subnet]
     return min(found, key=lambda pair: pair[0].number, default=None)
 
 

@@ -14,7 +14,7 @@ from swarm.network.subnets import DEFAULT_POOL, SPARE_POOL, Ranges, is_summary, 
 from swarm.specs.networking.networks import RESERVED
 from swarm.v1.types_pb2 import Cluster, Network, NetworkAttachment, NetworkSpec
 
-from orchestrator.core.allocator.hosts import addresses_of, ipv4, networks_of
+from orchestrator.core.allocator.hosts import host_addresses_of, ipv4, networks_of
 from orchestrator.core.allocator.rotation import Rotation
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.tables import bare_address
@@ -65,7 +65,7 @@ class NetworkPool:
     def _free_subnets(self) -> Iterator[ipaddress.IPv4Network]:
         """Yields the free subnets, the best first. Each is free at the moment when it is yielded."""
         nodes = self._snapshot.nodes
-        hosts = [*map(ipaddress.IPv4Network, addresses_of(nodes)), *networks_of(nodes)]
+        hosts = [*map(ipaddress.IPv4Network, host_addresses_of(nodes)), *networks_of(nodes)]
         for avoided in map(Ranges, (map(site_of, hosts), hosts, (one for one in hosts if not is_summary(one)))):
             yield from (
                 one
@@ -142,7 +142,7 @@ class AddressPool:
         is_known = address in self._taken or address in self._held or address in self._reserved
         return is_known or self._services.is_virtual_ip(self.network.id, address)
 
-    def attachment(self, address: str, aliases: Iterable[str]) -> NetworkAttachment:
+    def build_attachment(self, address: str, aliases: Iterable[str]) -> NetworkAttachment:
         with_prefix = f"{address}/{self._subnet.prefixlen}"
         return NetworkAttachment(
             network_id=self.network.id, address=with_prefix, mac=endpoint_mac(address), aliases=aliases

@@ -26,8 +26,8 @@ def assign_published_ports(
 
     `reserved` contains the ports that this step gave to other services. This function adds the new ones. `host_mode`
     returns `host_mode_ports`, and is called only if a number must be chosen."""
-    mine = set(port_keys(port for port in service.spec.ports if port.published_port))
-    kept = _current_port_numbers(service, mine)
+    own_ports = set(port_keys(port for port in service.spec.ports if port.published_port))
+    kept = _current_port_numbers(service, own_ports)
     published: list[PortConfig] = []
     for port in service.spec.ports:
         chosen = PortConfig()
@@ -36,27 +36,27 @@ def assign_published_ports(
         if not chosen.published_port:
             probe = PortConfig(protocol=port.protocol)
 
-            def taken(candidate: int, probe: PortConfig = probe) -> bool:
+            def is_taken(candidate: int, probe: PortConfig = probe) -> bool:
                 probe.published_port = candidate
                 key = port_key(probe)
                 owner = snapshot.services.publishing(key)
                 return (
                     key in SWARM_PORTS
-                    or key in mine
+                    or key in own_ports
                     or key in reserved
                     or not host_mode().get(key, set()) <= {service.id}
                     or (owner is not None and owner.id != service.id)
                 )
 
             own = kept.get(_port_identity(port), [])
-            found = next((number for number in own if not taken(number)), None)
-            found = found or rotation.next("port", *rotation.port_range, taken)
+            found = next((number for number in own if not is_taken(number)), None)
+            found = found or rotation.next("port", *rotation.port_range, is_taken)
             if found is None:
                 return None
             chosen.published_port = found
-            mine.add(port_key(chosen))
+            own_ports.add(port_key(chosen))
         published.append(chosen)
-    reserved.update(mine)
+    reserved.update(own_ports)
     return published
 
 

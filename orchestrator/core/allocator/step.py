@@ -59,21 +59,21 @@ def step(
     new.sort(key=lambda task: (task.service_id, task.slot, task.id))
     successors = {task.id: task for task in new if needs_old_address(task) and not _predecessors(snapshot, task)}
 
-    def allocate(kind: Kind[Any] | None, id_: str, steps: Iterable[Change]) -> None:
+    def add_changes(kind: Kind[Any] | None, id_: str, steps: Iterable[Change]) -> None:
         with faults.guard(STEP, kind, id_):
             changes.extend(list(steps))  # all or none
 
     for task in successors.values():
-        allocate(kinds.SERVICE, task.service_id, allocation.task(task))
+        add_changes(kinds.SERVICE, task.service_id, allocation.allocate_task(task))
     ids = sorted(snapshot.services.ids() if services is None else services)
     for service_id in ids:
         service = snapshot.services.get(service_id)
         if service is not None and not service.removing:
-            allocate(kinds.SERVICE, service_id, allocation.service(service))
-    allocate(None, "", attach_containers(snapshot, allocation.pool))
+            add_changes(kinds.SERVICE, service_id, allocation.allocate_service(service))
+    add_changes(None, "", attach_containers(snapshot, allocation.address_pool_of))
     for task in new:
         if task.id not in successors:
-            allocate(kinds.SERVICE, task.service_id, allocation.task(task))
+            add_changes(kinds.SERVICE, task.service_id, allocation.allocate_task(task))
     return Decision(tuple(changes))
 
 
@@ -89,7 +89,7 @@ def _predecessors(snapshot: Snapshot, task: Task) -> list[Task]:
     ]
 
 
-def waits(snapshot: Snapshot, service_id: str) -> bool:
+def lacks_port_or_virtual_ip(snapshot: Snapshot, service_id: str) -> bool:
     """Whether a service still lacks a port or a virtual IP. It may get one when another service releases it."""
     service = snapshot.services.get(service_id)
     if service is None or service.removing:
@@ -109,7 +109,7 @@ def _missing_virtual_ips(service: Service) -> dict[str, str]:
     return {network_id: address for network_id, address in asked.items() if held.get(network_id) != address}
 
 
-def _why_incomplete(service: Service) -> str:
+def _why_tasks_must_wait(service: Service) -> str:
     """Why the tasks of a service must wait for its own allocation. Empty if they need not."""
     if len(service.published_ports) != len(service.spec.ports):
         return "no published port is free between 30000 and 32767"
@@ -148,38 +148,38 @@ class _Allocation:
         self.now = now
         self.at = timestamp(now)
         self.rotation = rotation
-        self._needs: dict[str, _TaskTemplate | Waiting | None] = {}  # by revision
+        self._templates: dict[str, _TaskTemplate | Waiting | None] = {}  # by revision
         self.pools: dict[str, AddressPool] = {}
         self.reserved_ports: set[PortKey] = set()
         self.services: dict[str, Service] = {}  # as they are after this step
 
     @cached_property
-    def _host_mode(self) -> dict[PortKey, set[str]]:
+    def _host_mode_ports(self) -> dict[PortKey, set[str]]:
         return host_mode_ports(self.snapshot)
 
-    def service(self, service: Service) -> Iterable[Change]:
+    def allocate_service(self, service: Service) -> Iterable[Change]:
         changed = copy_of(service)
-        ports = self._ports(service)
+        ports = self._choose_ports(service)
         if ports is not None and ports != list(service.published_ports):
             del changed.published_ports[:]
             changed.published_ports.extend(ports)
-        virtual_ips = self._virtual_ips(service)
+        virtual_ips = self._choose_virtual_ips(service)
         if virtual_ips is not None and virtual_ips != list(service.virtual_ips):
             del changed.virtual_ips[:]
             changed.virtual_ips.extend(virtual_ips)
         if changed != service:
             self.services[service.id] = changed
-            self._needs.clear()
+            self._templates.clear()
             yield Update(changed)
 
-    def _ports(self, service: Service) -> list[PortConfig] | None:
+    def _choose_ports(self, service: Service) -> list[PortConfig] | None:
         if not service.spec.ports:
             return []
         return assign_published_ports(
-            self.snapshot, service, self.reserved_ports, self.rotation, lambda: self._host_mode
+            self.snapshot, service, self.reserved_ports, self.rotation, lambda: self._host_mode_ports
         )
 
-    def _virtual_ips(self, service: Service) -> list[VirtualIp] | None:
+    def _choose_virtual_ips(self, service: Service) -> list[VirtualIp] | None:
         """One virtual IP for each network of the service. None if a network has no free address."""
         if service.spec.endpoint_mode == ENDPOINT_MODE_DNSRR:
             return []
@@ -191,16 +191,16 @@ class _Allocation:
             if network_id in existing:
                 wanted.append(existing[network_id])
                 continue
-            pool = self.pool(network_id)
+            pool = self.address_pool_of(network_id)
             address = lacking.get(network_id) or (pool.take() if pool is not None else None)
             if pool is None or address is None or (network_id in lacking and not pool.take_virtual_ip(address)):
-                _release(given)
+                _release_addresses(given)
                 return None
             given.append((pool, address))
             wanted.append(VirtualIp(network_id=network_id, address=address))
         return wanted
 
-    def _needs_of(self, revision_id: str, service_id: str) -> _TaskTemplate | Waiting | None:
+    def _task_template_of(self, revision_id: str, service_id: str) -> _TaskTemplate | Waiting | None:
         """What each task of the revision gets, or why they all wait. None if the revision or its service is gone."""
         revision = self.snapshot.revisions.get(revision_id)
         service = self.services.get(service_id) or self.snapshot.services.get(service_id)
@@ -212,7 +212,7 @@ class _Allocation:
             if ingress is None:
                 return Waiting("waits for the ingress network, which does not exist")
             networks = [*networks, (ingress.id, [])]
-        if message := _why_incomplete(service):
+        if message := _why_tasks_must_wait(service):
             return Waiting(message)
         team = self.snapshot.teams.owner_of(service.spec.name)
         common = Task(
@@ -222,24 +222,24 @@ class _Allocation:
         set_limits(common, limits_for(self.snapshot, service.spec.name))
         return _TaskTemplate(networks, common)
 
-    def task(self, task: Task) -> Iterable[Change]:
+    def allocate_task(self, task: Task) -> Iterable[Change]:
         revision_id = task.revision_id
-        if revision_id not in self._needs:
-            self._needs[revision_id] = self._needs_of(revision_id, task.service_id)
-        needs = self._needs[revision_id]
-        if needs is None:
+        if revision_id not in self._templates:
+            self._templates[revision_id] = self._task_template_of(revision_id, task.service_id)
+        template = self._templates[revision_id]
+        if template is None:
             return
-        if isinstance(needs, Waiting):
-            yield from self._wait(task, needs)
+        if isinstance(template, Waiting):
+            yield from self._record_why_waiting(task, template)
             return
         attachments: list[NetworkAttachment] = []
         given: list[tuple[AddressPool, str]] = []
         full: list[Network] = []
-        for network_id, aliases in needs.networks:
-            pool = self.pool(network_id)
+        for network_id, aliases in template.networks:
+            pool = self.address_pool_of(network_id)
             if pool is None:
-                _release(given)
-                yield from self._wait(
+                _release_addresses(given)
+                yield from self._record_why_waiting(
                     task, Waiting(f"waits for network {network_id}, which does not exist or has no subnet")
                 )
                 return
@@ -248,16 +248,16 @@ class _Allocation:
                 full.append(pool.network)
                 continue
             given.append((pool, address))
-            attachments.append(pool.attachment(address, aliases))
+            attachments.append(pool.build_attachment(address, aliases))
         if full:
-            _release(given)
-            yield from self._wait(task, self._why_no_address(task, full))
+            _release_addresses(given)
+            yield from self._record_why_waiting(task, self._why_no_address(task, full))
             return
         allocated = copy_of(task)
         if needs_old_address(task) and not _predecessors(self.snapshot, task):
             allocated.stop_first_reason = task.status.message.removesuffix(TAKES_OLD_ADDRESS)
         allocated.ClearField("team_limits")
-        allocated.MergeFrom(needs.common)
+        allocated.MergeFrom(template.common)
         if attachments:
             allocated.attachments.extend(attachments)
         status = allocated.status
@@ -266,7 +266,7 @@ class _Allocation:
         status.at.CopyFrom(self.at)
         yield Update(allocated)
 
-    def _wait(self, task: Task, reason: Waiting) -> Iterable[Change]:
+    def _record_why_waiting(self, task: Task, reason: Waiting) -> Iterable[Change]:
         return set_waiting_reason(self.now, task, reason)
 
     def _why_no_address(self, task: Task, full: Sequence[Network]) -> Waiting:
@@ -275,7 +275,7 @@ class _Allocation:
         message = f'network "{(lacking or full)[0].spec.name}" has no free address'
         return Waiting(message) if lacking else Waiting(message + TAKES_OLD_ADDRESS, TASK_CAUSE_TAKES_OLD_ADDRESS)
 
-    def pool(self, network_id: str) -> AddressPool | None:
+    def address_pool_of(self, network_id: str) -> AddressPool | None:
         if network_id not in self.pools:
             network: Network | None = self.snapshot.networks.get(network_id)
             if network is None or not network.subnet:
@@ -284,7 +284,7 @@ class _Allocation:
         return self.pools[network_id]
 
 
-def _release(given: Iterable[tuple[AddressPool, str]]) -> None:
+def _release_addresses(given: Iterable[tuple[AddressPool, str]]) -> None:
     """Releases the addresses of a failed allocation so that other tasks can use them."""
     for pool, address in given:
         pool.release(address)

@@ -385,7 +385,7 @@ class ControlCore:
         self._waiting = set()
         for service_id in services:
             with self.faults.guard(allocator.STEP, kinds.SERVICE, service_id):
-                if allocator.waits(snapshot, service_id):
+                if allocator.lacks_port_or_virtual_ip(snapshot, service_id):
                     self._waiting.add(service_id)
         return snapshot, changes, [each.object for each in updates if isinstance(each.object, Task)]
 

@@ -235,7 +235,7 @@ class Disruptions:
         slots = self.state.slots(self.keys)
         # An idle slot has one task, on a node that is up. So the store's count shows whether all of them serve.
         healthy = sum(is_healthy(task) for slot in slots for task in slot.current)
-        if self.state.snapshot.tasks.running(self.state.service.id)[1] < healthy + len(self.idle):
+        if self.state.snapshot.tasks.count_running_and_healthy(self.state.service.id)[1] < healthy + len(self.idle):
             slots += self.state.slots(self.idle)
         return [
             UnavailableSlot(slot.newest, _last_node(slot), self._is_starting(slot))

@@ -169,7 +169,7 @@ class Expectations:
 
     @cached_property
     def _serving_task(self) -> Task | None:
-        _, healthy = self.snapshot.tasks.running(self.service.id)
+        _, healthy = self.snapshot.tasks.count_running_and_healthy(self.service.id)
         return serving_task(self.snapshot, self.service) if healthy else None
 
     @cached_property

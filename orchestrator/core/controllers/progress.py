@@ -112,7 +112,7 @@ class TaskCounts:
                 self._lost[task.service_id, "healthy"] += is_healthy(task)
 
     def of(self, service: Service) -> Counts:
-        running, healthy = self._snapshot.tasks.running(service.id)
+        running, healthy = self._snapshot.tasks.count_running_and_healthy(service.id)
         canary = self.canary_tasks(service)
         running, healthy = running - len(canary), healthy - sum(map(is_healthy, canary))
         return Counts(
@@ -133,7 +133,7 @@ class TaskCounts:
 
     def problem(self, service: Service) -> str:
         """Why one of the service's tasks does not run, from its own status or that of its predecessor. May be empty."""
-        troubled = nsmallest(MAX_EXAMINED, self._snapshot.tasks.troubled(service.id), key=_newest_first)
+        troubled = nsmallest(MAX_EXAMINED, self._snapshot.tasks.with_problems(service.id), key=_newest_first)
         # A later run of a job supersedes the problems of earlier ones.
         keys = None if troubled and service.runs else set(map(slot_key, troubled))
         newest: dict[tuple[int, str], Task] = {}

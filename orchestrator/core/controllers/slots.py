@@ -198,7 +198,7 @@ def _serving_old_revision(view: ServiceView) -> str:
     tasks = view.snapshot.tasks.of_service(view.service.id)
     serving = {task.revision_id for task in tasks if is_serving(task) and not task.canary and not task.verdict.failure}
     old = [view.snapshot.revisions[id_] for id_ in serving if view.spec_is_old(id_) and id_ in view.snapshot.revisions]
-    usable = [revision for revision in old if not view.snapshot.missing(revision.spec.task)]
+    usable = [revision for revision in old if not view.snapshot.describe_missing_object(revision.spec.task)]
     return max(usable, key=lambda revision: revision.number).id if usable else ""
 
 

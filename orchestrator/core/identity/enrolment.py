@@ -127,7 +127,9 @@ class EnrolmentService(EnrolmentServicer):
         node_id, role = authorize_rejoin(snapshot, request, token_role, self.live_managers(), self.clock.wall())
         chain = await self._sign(cluster, request.csr_pem, node_id, role)
         detail = f"with the {'managers' if token_role == types_pb2.NODE_ROLE_MANAGER else 'workers'}' join token"
-        await self.transactions.record(AuditRecord(type=ACCESS, action="node rejoin", target=node_id, detail=detail))
+        await self.transactions.commit_audit_record(
+            AuditRecord(type=ACCESS, action="node rejoin", target=node_id, detail=detail)
+        )
         log.info("node %s rejoined with a token", node_id)
         return self._response(cluster, node_id, role, chain)
 
@@ -142,7 +144,9 @@ class EnrolmentService(EnrolmentServicer):
             cluster, request.csr_pem, Subject.node(old.name, role), now=now, validity=old.expires_at - now
         )
         detail = "with a certificate that was not valid yet"
-        await self.transactions.record(AuditRecord(type=ACCESS, action="node rejoin", target=old.name, detail=detail))
+        await self.transactions.commit_audit_record(
+            AuditRecord(type=ACCESS, action="node rejoin", target=old.name, detail=detail)
+        )
         return self._response(cluster, old.name, role, chain)
 
     def _response(

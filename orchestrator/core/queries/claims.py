@@ -87,7 +87,7 @@ def claims_on(snapshot: Snapshot, node_id: str) -> Iterator[Claim]:
     for revision_id, needs_more in snapshot.tasks.exited_groups(node_id):
         revision = snapshot.revisions.get(revision_id)
         if revision is not None and (needs_more or revision.spec.task.reservations.ByteSize()):
-            for task in snapshot.tasks.exited(node_id, revision_id, needs_more):
+            for task in snapshot.tasks.in_exited_group(node_id, revision_id, needs_more):
                 if _gets_successor(snapshot, task) and (claim := claim_of_exited(snapshot, task)):
                     yield claim
 

@@ -125,7 +125,7 @@ def tally_node(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
     with low priority (see `yielding`)."""
     resources = node.description.resources
     made = NodeTally(node, resources.nano_cpus, resources.memory_bytes - node.description.memory_reserve_bytes, 0)
-    for (revision_id, is_wanted), count in snapshot.tasks.loads(node.id).items():
+    for (revision_id, is_wanted), count in snapshot.tasks.count_resource_holders(node.id).items():
         made.tasks += count * is_wanted
         revision = snapshot.revisions.get(revision_id)
         if revision is None or revision_id == without:

@@ -8,6 +8,7 @@ library's sets of voters and learners. If the entry is truncated, the previous c
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from swarm.basics.errors import FailedPrecondition, SwarmError, Unavailable
@@ -86,9 +87,7 @@ class Configurations(Replication):
             match = self.match_index.get(node, 0)
             if node in self.connected and match >= max(self.history.current_index, self.last_index - _PROMOTION_LAG):
                 proposal = Proposal(b"", float("inf"), lambda _: None)
-                self.change_configuration(
-                    lambda now, node=node: membership.with_learner_promoted(now, node.id), proposal
-                )  # type: ignore[misc]
+                self.change_configuration(partial(membership.with_learner_promoted, node_id=node.id), proposal)
                 if proposal.stage is Stage.APPENDED:
                     log.info("manager %s has caught up and becomes a voter", node.id)
                 return

@@ -67,7 +67,7 @@ class NodeCache:
 
     def effort(self, snapshot: Snapshot) -> int:
         """How many groups of tasks `count` will look at."""
-        return sum(len(snapshot.tasks.loads(node_id)) for node_id in self._uncounted(snapshot))
+        return sum(len(snapshot.tasks.count_resource_holders(node_id)) for node_id in self._uncounted(snapshot))
 
     def _uncounted(self, snapshot: Snapshot) -> Iterable[str]:
         return self._touched if self.tallies else snapshot.nodes.ids()

@@ -46,7 +46,7 @@ FAILURE_WINDOW = 300.0  # seconds for which a failure counts against its node
 
 def avoided_nodes(snapshot: Snapshot, revision: ServiceRevision, now: float) -> dict[str, int]:
     """The nodes on which the revision keeps failing, each with the number of its recent failures."""
-    counts = snapshot.tasks.failures(revision.id, now - FAILURE_WINDOW, now)
+    counts = snapshot.tasks.count_failures_by_node(revision.id, now - FAILURE_WINDOW, now)
     return {node_id: count for node_id, count in counts.items() if count >= AVOIDED_FROM}
 
 

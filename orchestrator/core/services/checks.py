@@ -41,7 +41,7 @@ def check_dependencies(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceS
                 f'service "{spec.name}" depends on service "{each.service}", which does not exist; create it first'
             )
     added = [each.service for each in spec.depends_on if each.service not in earlier]
-    may_close_cycle = spec.name in added or snapshot.services.is_awaited(spec.name)
+    may_close_cycle = spec.name in added or snapshot.services.has_dependents(spec.name)
     chains = [[spec.name, name] for name in added] if may_close_cycle else []
     seen: set[str] = set()
     while chains:

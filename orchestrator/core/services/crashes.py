@@ -64,7 +64,7 @@ def last_crash(snapshot: Snapshot, service: types.Service, now: float) -> types.
     """The task that crashed last, if the current revision is in a crash loop.
 
     None if there is no loop, or if the cause lies outside the task, such as a restart of its host."""
-    if is_job(service.spec) or not snapshot.tasks.failures(service.revision_id, now - CRASH_WINDOW, now):
+    if is_job(service.spec) or not snapshot.tasks.count_failures_by_node(service.revision_id, now - CRASH_WINDOW, now):
         return None
     tasks = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id == service.revision_id]
     loop = crash_loop(service, tasks, now)

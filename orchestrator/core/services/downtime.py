@@ -84,5 +84,7 @@ def _stops_all_tasks(snapshot: Snapshot, service: types.Service) -> bool:
     is_chosen = spec.update.order and not (would_start_first(snapshot, service) and written_path(snapshot, service))
     if forms_quorum(snapshot, service) or is_chosen or config.order == types.UPDATE_ORDER_START_FIRST:
         return False
-    slots = snapshot.tasks.running(service.id)[0] if (replicas := replicas_of(spec)) is None else replicas
+    slots = (
+        snapshot.tasks.count_running_and_healthy(service.id)[0] if (replicas := replicas_of(spec)) is None else replicas
+    )
     return 0 < slots <= parallelism(config, slots)

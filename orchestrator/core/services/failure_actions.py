@@ -114,7 +114,7 @@ def _start_rollback(
     """A copy of the service that rolls back to `previous`. Raises a SwarmError that says why the service cannot go back."""
     if previous is None:
         raise FailedPrecondition("no earlier revision has served")
-    if gone := snapshot.missing(previous.spec.task):
+    if gone := snapshot.describe_missing_object(previous.spec.task):
         raise FailedPrecondition(f"{gone} of the previous version was removed")
     if rollback_endangers_data(snapshot, service, previous.spec) and not _insists_on_rollback(snapshot, service):
         raise FailedPrecondition("the new version may have converted its data")

@@ -21,6 +21,6 @@ def placement_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterat
     if any(all(each.allows(node) for each in constraints) for node in nodes):
         return
     result = "it gets no task until one does"
-    if not is_job(new.spec) and snapshot.tasks.running(old.id)[0]:
+    if not is_job(new.spec) and snapshot.tasks.count_running_and_healthy(old.id)[0]:
         result = "its old tasks continue until one does"
     yield f'no node meets the constraints of service "{new.spec.name}" ({", ".join(texts)}), so {result}'

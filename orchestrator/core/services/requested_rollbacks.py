@@ -208,7 +208,7 @@ def _check_possible(
     """Raises FailedPrecondition if `restored` uses a removed object, or if its routes cannot be restored.
 
     `problem` says why the routes cannot be restored, or is empty."""
-    if (gone := snapshot.missing(restored.task)) or problem:
+    if (gone := snapshot.describe_missing_object(restored.task)) or problem:
         reason = f"{gone} that it used was removed" if gone else problem
         raise FailedPrecondition(
             f'service "{service.spec.name}" cannot return to {which}: {reason}; update the service to what it should be'
@@ -246,7 +246,7 @@ def _was_rolled_back_for_user(snapshot: Snapshot, service: types_pb2.Service) ->
         return False
     has_asked = service.spec.update.failure_action == types_pb2.FAILURE_ACTION_ROLLBACK
     last = snapshot.releases.last_of(service)
-    failed = last and snapshot.releases.undone_by(last)
+    failed = last and snapshot.releases.failed_release_undone_by(last)
     if last and failed and any(each.revision_id == service.revision_id for each in last.services):
         return not (has_asked and failed.failed_service == service.spec.name)
     return is_automatic_rollback(service) and not has_asked

@@ -43,20 +43,20 @@ class AuditLog:
     """The audit records of the swarm. All methods are safe on any thread. Records are kept serialised, which saves memory."""
 
     def __init__(self, records: Iterable[bytes] = ()) -> None:
-        """Starts with `records`, which are what `all` returned."""
+        """Starts with `records`, which are what `serialized_records` returned."""
         self._shares: defaultdict[str, deque[tuple[int, bytes]]] = defaultdict(deque)
         self._bytes: Counter[str] = Counter()
         self._newest = 0
         self._lock = threading.Lock()
         for data in records:
-            self._keep(AuditRecord.FromString(data))
+            self._store_record(AuditRecord.FromString(data))
 
     def add(self, records: Iterable[AuditRecord]) -> None:
         for record in records:
             record.number = self._newest + 1
-            self._keep(record)
+            self._store_record(record)
 
-    def _keep(self, record: AuditRecord) -> None:
+    def _store_record(self, record: AuditRecord) -> None:
         share, data = share_of(record), record.SerializeToString(deterministic=True)
         with self._lock:
             self._newest = record.number
@@ -72,16 +72,16 @@ class AuditLog:
         records = (AuditRecord.FromString(data) for _, data in reversed(kept))
         return list(takewhile(lambda each: each.at.ToNanoseconds() >= at.ToNanoseconds(), records))[::-1]
 
-    def all(self) -> list[bytes]:
+    def serialized_records(self) -> list[bytes]:
         """The serialised records, the oldest first."""
         with self._lock:
             kept = [each for share in self._shares.values() for each in share]
         return [data for _, data in sorted(kept)]
 
 
-def records_of(changes: Sequence[ObjectChange], entry: Command) -> Iterator[AuditRecord]:
+def audit_records_of(changes: Sequence[ObjectChange], entry: Command) -> Iterator[AuditRecord]:
     """A record for each object that the entry's actor changed. It names fields, and never their values."""
-    described = (_describe(change, entry.schema) for change in changes if is_recorded(change.kind))
+    described = (_describe_change(change, entry.schema) for change in changes if is_audited_kind(change.kind))
     for action, target, detail in dict.fromkeys(filter(None, described)):  # a secret is removed with all its versions
         record = shortened(AuditRecord(type=CHANGE, actor=entry.actor, action=action, target=target, detail=detail))
         record.MergeFrom(AuditRecord(at=entry.at, count=1))
@@ -92,26 +92,26 @@ def with_target_name(snapshot: Snapshot, record: AuditRecord) -> AuditRecord:
     """The record with the object's name as its target, if the target is an id.
 
     Clients send ids, but users search the log by name."""
-    for kind in filter(is_recorded, kinds.KINDS.values()):
+    for kind in filter(is_audited_kind, kinds.KINDS.values()):
         if (found := snapshot.get(kind, record.target)) is not None:
             named = deepcopy(record)
-            named.target = cut(_name(kind, None, found))
+            named.target = cut(_target_name(kind, None, found))
             return named
     return record
 
 
-def is_recorded(kind: kinds.Kind[Any]) -> bool:
+def is_audited_kind(kind: kinds.Kind[Any]) -> bool:
     return kind not in _IMPLIED
 
 
-def _describe(change: ObjectChange, level: int) -> tuple[str, str, str] | None:
+def _describe_change(change: ObjectChange, level: int) -> tuple[str, str, str] | None:
     kind = change.kind
     old: Any = change.old
     new: Any = change.new
     if kind is kinds.RELEASE:
         return _describe_release(new) if old is None else None
     noun = "swarm" if kind is kinds.CLUSTER else kind.name.replace("_", "-")
-    name = _name(kind, old, new)
+    name = _target_name(kind, old, new)
     if new is None or getattr(new, "removing", False):
         return f"{noun} remove", name, ""
     if kind is kinds.STACK:
@@ -158,7 +158,7 @@ def _describe_release(release: stacks.Release) -> tuple[str, str, str] | None:
     return "stack rollback", release.stack, f"release {release.number}, {automatic}back to {release.restores}"
 
 
-def _name(kind: kinds.Kind[Any], old: Any, new: Any) -> str:
+def _target_name(kind: kinds.Kind[Any], old: Any, new: Any) -> str:
     obj = new or old
     if kind is kinds.NODE:
         return node_name(obj)

@@ -41,11 +41,11 @@ def exempt_store() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(*THRESHOLDS)
-    if _hide_new not in gc.callbacks:
-        gc.callbacks.append(_hide_new)
+    if _untrack_new_objects not in gc.callbacks:
+        gc.callbacks.append(_untrack_new_objects)
 
 
-def _hide_new(phase: str, _: object) -> None:
+def _untrack_new_objects(phase: str, _: object) -> None:
     """Hides the new objects of exempt types from the collector when a collection starts.
 
     No other thread may run while we hold the young objects. It may be filling a tuple, and Python raises SystemError if that
@@ -66,7 +66,7 @@ class WriteCounter:
     def __init__(self) -> None:
         self._written = 0
 
-    def wrote(self, objects: int) -> None:
+    def record_writes(self, objects: int) -> None:
         self._written += objects
         if self._written >= WRITES_BETWEEN:
             self._written = 0

@@ -23,17 +23,17 @@ from orchestrator.core.store.tables import node_name
 def events_of(changes: Iterable[ObjectChange], snapshot: Snapshot) -> Iterator[types.Event]:
     """The events for `changes`. `snapshot` is the state after them."""
     for change in changes:
-        describe = _DESCRIBED.get(change.kind, _object_events)
+        describe = _EVENTS_BY_KIND.get(change.kind, _object_events)
         for action, attributes in describe(change.old, change.new, snapshot):
             event = types.Event(type=change.kind.name, action=action, id=change.id)
             event.attributes.update(attributes)  # faster than in the constructor
             yield event
 
 
-type Described = Iterator[tuple[str, dict[str, str]]]  # actions, each with its attributes
+type ActionsWithAttributes = Iterator[tuple[str, dict[str, str]]]  # actions, each with its attributes
 
 
-def _object_events(old: Any, new: Any, snapshot: Snapshot) -> Described:
+def _object_events(old: Any, new: Any, snapshot: Snapshot) -> ActionsWithAttributes:
     """Describes the kinds that have no function of their own."""
     attributes = {"name": (new or old).spec.name}
     if new is None:
@@ -44,31 +44,31 @@ def _object_events(old: Any, new: Any, snapshot: Snapshot) -> Described:
         yield "update", attributes
 
 
-def _no_events(old: Any, new: Any, snapshot: Snapshot) -> Described:
+def _no_events(old: Any, new: Any, snapshot: Snapshot) -> ActionsWithAttributes:
     return iter(())
 
 
-def _cluster_events(old: types.Cluster | None, new: types.Cluster | None, snapshot: Snapshot) -> Described:
+def _cluster_events(old: types.Cluster | None, new: types.Cluster | None, snapshot: Snapshot) -> ActionsWithAttributes:
     if old is None or new is None or not (old.HasField("mesh") and new.HasField("mesh")):
         return
     if new.mesh.step != old.mesh.step and phase_of(new.mesh.step) is MeshPhase.STEADY:
         yield "rotate-keys", {"name": new.spec.name}
 
 
-def _image_events(old: types.Image | None, new: types.Image | None, snapshot: Snapshot) -> Described:
+def _image_events(old: types.Image | None, new: types.Image | None, snapshot: Snapshot) -> ActionsWithAttributes:
     before, after = ({each.name for each in image.names} if image else set() for image in (old, new))
     yield from (("untag", {"name": name}) for name in sorted(before - after))
     yield from (("tag", {"name": name}) for name in sorted(after - before))
 
 
-def _release_events(old: Release | None, new: Release | None, snapshot: Snapshot) -> Described:
+def _release_events(old: Release | None, new: Release | None, snapshot: Snapshot) -> ActionsWithAttributes:
     if new is not None and not new.HasField("rehearsal") and (old is None or old.state != new.state):
         state = _enum_word(ReleaseState, new.state).replace("_", " ")
         attributes = {"name": f"{new.stack}.{new.number}", "stack": new.stack, "state": state}
         yield "create" if old is None else "update", attributes
 
 
-def _node_events(old: types.Node | None, new: types.Node | None, snapshot: Snapshot) -> Described:
+def _node_events(old: types.Node | None, new: types.Node | None, snapshot: Snapshot) -> ActionsWithAttributes:
     node = new or old
     assert node is not None
     attributes = {"name": node_name(node)}
@@ -77,7 +77,7 @@ def _node_events(old: types.Node | None, new: types.Node | None, snapshot: Snaps
     elif old is None:
         yield "create", attributes
     else:
-        changed = _differences(_node_fields(old), _node_fields(new))
+        changed = _changed_attributes(_node_fields(old), _node_fields(new))
         if new.status.state == types.NODE_STATE_DOWN and "state.new" in changed and new.status.message:
             changed["reason"] = new.status.message
             if cause := new.status.cause:  # it was not lost
@@ -103,7 +103,7 @@ def _node_fields(node: types.Node) -> dict[str, str]:
     }
 
 
-def _service_events(old: types.Service | None, new: types.Service | None, snapshot: Snapshot) -> Described:
+def _service_events(old: types.Service | None, new: types.Service | None, snapshot: Snapshot) -> ActionsWithAttributes:
     """Yields the event for a change of a service.
 
     The event `remove` comes as soon as the removal is requested. Its tasks stop a little later."""
@@ -116,7 +116,7 @@ def _service_events(old: types.Service | None, new: types.Service | None, snapsh
         if not old.removing:
             yield "remove", attributes
     else:
-        changed = _differences(_service_fields(old), _service_fields(new))
+        changed = _changed_attributes(_service_fields(old), _service_fields(new))
         if "replicas.new" in changed and old.spec == new.spec:
             changed["reason"] = new.scaling.reason
         if changed or old.spec != new.spec:
@@ -143,7 +143,7 @@ def _describe_canary(canary: types.Canary) -> str:
     return f"revision {canary.revision} x{canary.tasks}{' paused' if canary.failure else share}"
 
 
-def _task_events(old: types.Task | None, new: types.Task | None, snapshot: Snapshot) -> Described:
+def _task_events(old: types.Task | None, new: types.Task | None, snapshot: Snapshot) -> ActionsWithAttributes:
     if new is None:
         return
     before = types.TaskStatus() if old is None else old.status
@@ -180,7 +180,7 @@ def task_attributes(task: types.Task, snapshot: Snapshot) -> dict[str, str]:
     }
 
 
-def _differences(old: Mapping[str, str], new: Mapping[str, str]) -> dict[str, str]:
+def _changed_attributes(old: Mapping[str, str], new: Mapping[str, str]) -> dict[str, str]:
     """The old and new values of the fields that differ.
 
     For example `{"state.old": "ready", "state.new": "down"}` if only the state differs."""
@@ -200,7 +200,7 @@ def _enum_word(enum: Any, value: int) -> str:
     return str(names[value].name).removeprefix(prefix).lower() if value and value in names else ""
 
 
-_DESCRIBED: Mapping[Kind[Any], Callable[[Any, Any, Snapshot], Described]] = {
+_EVENTS_BY_KIND: Mapping[Kind[Any], Callable[[Any, Any, Snapshot], ActionsWithAttributes]] = {
     kinds.CLUSTER: _cluster_events,
     kinds.REVISION: _no_events,  # its service's event covers it
     kinds.SERVICE_LOGINS: _no_events,

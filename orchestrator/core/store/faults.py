@@ -45,7 +45,7 @@ class Faults:
         The block must do what may raise before it changes any state that other objects share."""
         return Guard(self, step, kind, id_)
 
-    def caught(self, fault: Fault, error: Exception) -> bool:
+    def record_fault(self, fault: Fault, error: Exception) -> bool:
         """Records a fault, and logs it if it is new. Returns whether the round continues."""
         if self._raises:
             return False
@@ -77,7 +77,7 @@ class Guard(NamedTuple):
     def __exit__(self, _: object, error: BaseException | None, traceback: TracebackType | None) -> bool:
         if not isinstance(error, Exception):
             return False
-        return self.faults.caught(Fault(self.step, self.kind, self.id, type(error).__name__), error)
+        return self.faults.record_fault(Fault(self.step, self.kind, self.id, type(error).__name__), error)
 
 
 STRICT = Faults(raises=True)  # the default: only a manager's own loops continue after an exception

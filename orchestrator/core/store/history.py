@@ -40,7 +40,9 @@ class EventHistory:
         for event in events:
             event.index = index
             event.at.CopyFrom(at)
-        self._keep((event, event.SerializeToString(deterministic=True)) for event in events)  # the same on every member
+        self._store_events(
+            (event, event.SerializeToString(deterministic=True)) for event in events
+        )  # the same on every member
         for reader in tuple(self._readers):
             reader.wake()
 
@@ -48,9 +50,9 @@ class EventHistory:
         """Replaces the whole history by that of a snapshot."""
         with self._lock:
             self._kept.clear()
-        self._keep((Event.FromString(data), data) for data in events)
+        self._store_events((Event.FromString(data), data) for data in events)
 
-    def _keep(self, events: Iterable[tuple[Event, bytes]]) -> None:
+    def _store_events(self, events: Iterable[tuple[Event, bytes]]) -> None:
         with self._lock:
             for event, data in events:
                 self._added += 1
@@ -60,11 +62,11 @@ class EventHistory:
                 kept.append((event.index, self._added, data))
 
     @property
-    def newest(self) -> int:
+    def newest_index(self) -> int:
         """The index of the log entry that caused the newest event."""
         return self._newest
 
-    def after(self, index: int) -> list[bytes]:
+    def serialized_after(self, index: int) -> list[bytes]:
         """The serialised events of the log entries after `index`, the oldest first."""
         found: list[_Kept] = []
         with self._lock:
@@ -75,7 +77,7 @@ class EventHistory:
                     found.append(each)
         return [data for _, _, data in sorted(found)]
 
-    def of(self, kind: str, action: str, *, since: float) -> list[Event]:
+    def events_since(self, kind: str, action: str, *, since: float) -> list[Event]:
         """The events of one action that happened after the wall-clock time `since`, the newest first."""
         found = []
         with self._lock:
@@ -94,7 +96,7 @@ class EventHistory:
         return next((event.attributes["name"] for event in reversed(removals) if event.id == object_id), "")
 
     @contextlib.contextmanager
-    def updates(self) -> Iterator[asyncio.Event]:
+    def watch_for_events(self) -> Iterator[asyncio.Event]:
         """An `asyncio.Event` of the running loop that is set whenever events were added."""
         reader = _Reader(asyncio.get_running_loop())
         self._readers.add(reader)

@@ -46,7 +46,7 @@ def check_writable(since: int, level: int, what: str) -> None:
         )
 
 
-def check_cluster(cluster: Cluster | None) -> None:
+def check_cluster_level(cluster: Cluster | None) -> None:
     """Raises NewerVersion if the cluster's feature level is higher than this program supports."""
     if cluster is not None and cluster.feature_level > SUPPORTED:
         raise NewerVersion(

@@ -42,7 +42,7 @@ def dump(
 ) -> Iterator[bytes]:
     """Yields the snapshot as a stream of frames.
 
-    `events` come from `EventHistory.after`, and `audit` comes from `AuditLog.all`."""
+    `events` come from `EventHistory.serialized_after`, and `audit` comes from `AuditLog.serialized_records`."""
     level = levels.stored_level(snapshot.cluster)  # the release that the swarm came from must be able to read it
     frame, size, objects = SnapshotFrame(schema=level), 0, 0
     for obj in _objects_in_order(snapshot):
@@ -80,7 +80,7 @@ def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[AppliedReq
     requests: list[AppliedRequest] = []
     events: list[bytes] = []
     audit: list[bytes] = []
-    for frame in _frames(chunks):
+    for frame in _parse_frames(chunks):
         levels.check_readable(frame.schema, "the snapshot")
         objects += [unwrap(stored) for stored in frame.objects]
         requests += [
@@ -94,8 +94,8 @@ def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[AppliedReq
                 raise InternalError(
                     f"the snapshot at index {index} is damaged: {len(objects)} objects of {frame.end.objects}"
                 )
-            snapshot = _build(index, objects)
-            levels.check_cluster(snapshot.cluster)
+            snapshot = _build_snapshot(index, objects)
+            levels.check_cluster_level(snapshot.cluster)
             return snapshot, requests, events, audit
     raise InternalError(f"the snapshot at index {index} is damaged: it ends early")
 
@@ -103,10 +103,10 @@ def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[AppliedReq
 def _objects_in_order(snapshot: Snapshot) -> Iterator[StoreObject]:
     for kind in KINDS.values():
         table = snapshot.table(kind)
-        yield from (table[id_] for id_ in _sorted(table.ids()))
+        yield from (table[id_] for id_ in _sorted_in_pieces(table.ids()))
 
 
-def _sorted(ids: Iterable[str]) -> Iterator[str]:
+def _sorted_in_pieces(ids: Iterable[str]) -> Iterator[str]:
     """Like `sorted`, but in pieces: sorting a hundred thousand ids at once would block every other thread."""
     pieces: dict[str, list[str]] = {}
     for id_ in ids:
@@ -120,7 +120,7 @@ def _frame_bytes(frame: SnapshotFrame) -> bytes:
     return _LENGTH.pack(len(data)) + data
 
 
-def _frames(chunks: Iterable[bytes]) -> Iterator[SnapshotFrame]:
+def _parse_frames(chunks: Iterable[bytes]) -> Iterator[SnapshotFrame]:
     buffer = bytearray()
     for chunk in chunks:
         buffer += chunk
@@ -139,7 +139,7 @@ def _frames(chunks: Iterable[bytes]) -> Iterator[SnapshotFrame]:
                 raise InternalError("the snapshot is damaged: a frame cannot be read") from error
 
 
-def _build(index: int, objects: Sequence[StoreObject]) -> Snapshot:
+def _build_snapshot(index: int, objects: Sequence[StoreObject]) -> Snapshot:
     empty = Snapshot()
     editors: dict[Kind[Any], Editor[Any]] = {kind: empty.table(kind).edit() for kind in KINDS.values()}
     # Slots list their tasks oldest first, so add the objects in the order of their creation.

@@ -18,7 +18,7 @@ class ReleaseTable(Table[Release]):
         """The releases of a stack, oldest first."""
         return sorted(self.named(name), key=lambda release: release.number)
 
-    def numbered(self, name: str, number: int) -> Release | None:
+    def with_number(self, name: str, number: int) -> Release | None:
         return next((each for each in self.named(name) if each.number == number), None)
 
     def last_of(self, service: Service) -> Release | None:
@@ -26,7 +26,7 @@ class ReleaseTable(Table[Release]):
         releases = reversed(self.of_stack(service.spec.labels.get(STACK_LABEL, "")))
         return next((each for each in releases if any(entry.id == service.id for entry in each.services)), None)
 
-    def undone_by(self, rollback: Release) -> Release | None:
+    def failed_release_undone_by(self, rollback: Release) -> Release | None:
         """The failed release that `rollback` has undone. None unless `rollback` is an automatic rollback."""
         failed = (each for each in self.named(rollback.stack) if each.state == RELEASE_STATE_ROLLED_BACK)
         return next((each for each in failed if (each.undone_by or each.number + 1) == rollback.number), None)

@@ -14,16 +14,18 @@ from orchestrator.core.store.store import Store
 async def wait_for_work(store: Store, watched: Sequence[Kind[Any]], needs_work: Callable[[Any], object]) -> None:
     """Returns as soon as an object of the `watched` kinds needs work."""
     with store.changes(*watched) as watch:
-        is_needed = _has_any(store.snapshot(), watched, needs_work)
+        is_needed = _does_any_object_need_work(store.snapshot(), watched, needs_work)
         while not is_needed:
             changes = (await watch.next()).changes
             if changes is None:
-                is_needed = _has_any(store.snapshot(), watched, needs_work)
+                is_needed = _does_any_object_need_work(store.snapshot(), watched, needs_work)
             else:
                 is_needed = any(needs_work(change.new) for change in changes if change.new is not None)
 
 
-def _has_any(snapshot: Snapshot, watched: Sequence[Kind[Any]], needs_work: Callable[[Any], object]) -> bool:
+def _does_any_object_need_work(
+    snapshot: Snapshot, watched: Sequence[Kind[Any]], needs_work: Callable[[Any], object]
+) -> bool:
     return any(needs_work(each) for kind in watched for each in snapshot.table(kind))
 
 
@@ -47,4 +49,4 @@ class Rounds:
             await self.pause(self.interval)
         else:
             await wait_for_work(self.store, self.watched, self.needs_work)
-        self._was_needed = _has_any(self.store.snapshot(), self.watched, self.needs_work)
+        self._was_needed = _does_any_object_need_work(self.store.snapshot(), self.watched, self.needs_work)

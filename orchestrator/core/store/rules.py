@@ -120,7 +120,7 @@ def check_task(tasks: TaskEditor, old: Task | None, new: Task) -> None:
     if is_confirmed_stopped(new):
         return
     for attachment in new.attachments:
-        holder = tasks.holder(attachment.network_id, bare_address(attachment.address))
+        holder = tasks.address_holder(attachment.network_id, bare_address(attachment.address))
         if holder and holder != new.id:
             raise Conflict(
                 f"address {attachment.address} of network {attachment.network_id} belongs to task {holder}; allocate another"

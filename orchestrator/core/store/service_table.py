@@ -65,7 +65,7 @@ class ServiceTable(Table[Service]):
         """The stack's services that wait for the service of this name."""
         return self._find("dependency", (stack, name))
 
-    def is_awaited(self, name: str) -> bool:
+    def has_dependents(self, name: str) -> bool:
         """Whether any service depends on the service of this name."""
         return ("awaited", name) in self._index
 
@@ -129,17 +129,17 @@ class ServiceTable(Table[Service]):
     def index_keys(obj: Service) -> Iterable[IndexKey]:
         keys: list[IndexKey] = [("virtual ip", (vip.network_id, vip.address)) for vip in obj.virtual_ips]
         if stack := obj.spec.labels.get(STACK_LABEL):
-            keys += _stack_keys(stack, obj.spec)
+            keys += _stack_index_keys(stack, obj.spec)
         keys += [("awaited", each.service) for each in obj.spec.depends_on]
         if obj.update_status.state in (UPDATE_STATE_UPDATING, UPDATE_STATE_ROLLBACK_STARTED):
             keys.append(("updating", True))
         if obj.removing:
             return [*keys, ("removing", obj.spec.name), ("being removed", True)]
         keys += [("name", obj.spec.name), ("lower name", obj.spec.name.lower())]
-        keys += _mount_keys(obj.spec)
+        keys += _mount_index_keys(obj.spec)
         mounts = obj.spec.task.container.mounts
         keys += [("single writer", mount.source) for mount in mounts if is_single_writer(mount.volume.spec)]
-        keys += _source_keys("cache", (mount for mount in mounts if is_cache_path(mount.target)))
+        keys += _index_keys_of_sources("cache", (mount for mount in mounts if is_cache_path(mount.target)))
         if partner := partner_of(obj.spec.task):
             keys += [("sidecar", True), ("partner", partner)]
         if quorum := quorum_of(obj.spec):
@@ -175,10 +175,14 @@ class RevisionTable(Table[ServiceRevision]):
     @staticmethod
     def index_keys(obj: ServiceRevision) -> Iterable[IndexKey]:
         digests = {each.image_digest for each in image_users(obj.spec.task) if each.image_in_swarm}
-        return [("service", obj.service_id), *(("image", digest) for digest in sorted(digests)), *_mount_keys(obj.spec)]
+        return [
+            ("service", obj.service_id),
+            *(("image", digest) for digest in sorted(digests)),
+            *_mount_index_keys(obj.spec),
+        ]
 
 
-def _stack_keys(stack: str, spec: ServiceSpec) -> Iterator[IndexKey]:
+def _stack_index_keys(stack: str, spec: ServiceSpec) -> Iterator[IndexKey]:
     yield "stack", stack
     yield from (("dependency", (stack, each.service)) for each in spec.depends_on)
     yield from (("host name", (stack, name)) for name in host_names(spec))
@@ -189,10 +193,10 @@ def _stack_keys(stack: str, spec: ServiceSpec) -> Iterator[IndexKey]:
         yield "configs", stack
 
 
-def _mount_keys(spec: ServiceSpec) -> list[IndexKey]:
-    return _source_keys("mount", spec.task.container.mounts)
+def _mount_index_keys(spec: ServiceSpec) -> list[IndexKey]:
+    return _index_keys_of_sources("mount", spec.task.container.mounts)
 
 
-def _source_keys(index: str, mounts: Iterable[Mount]) -> list[IndexKey]:
+def _index_keys_of_sources(index: str, mounts: Iterable[Mount]) -> list[IndexKey]:
     sources = {mount.source for mount in mounts if mount.source}
     return [(index, key) for key in {_ANY_SOURCE if "{{" in each else each for each in sources}]

@@ -98,7 +98,7 @@ class Snapshot:
         silent = {id_ for id_ in self.nodes.ids_in(NODE_STATE_DOWN) if is_silent(self.nodes[id_])}
         return [task for task in self.tasks.of_service(service_id) if task.node_id not in silent]
 
-    def missing(self, task: TaskSpec) -> str:
+    def describe_missing_object(self, task: TaskSpec) -> str:
         """The first missing object that a stored task spec refers to, for example `secret "key"`. Empty if none is missing."""
         if any(used.network not in self.networks and used.network not in PREDEFINED_NETWORKS for used in task.networks):
             return "a network"
@@ -111,7 +111,7 @@ class Snapshot:
         """How many objects there are."""
         return sum(map(len, self._tables.values()))
 
-    def at(self, index: int) -> Snapshot:
+    def with_index(self, index: int) -> Snapshot:
         """The same objects at a later index."""
         return Snapshot(index, self._tables)
 
@@ -153,13 +153,13 @@ def apply_changes(
 
     Raises Conflict if an object changed since it was read or an address is taken. Raises AlreadyExists if an id, a name or a
     port is taken."""
-    draft = _Draft(snapshot, stamp)
+    draft = _SnapshotDraft(snapshot, stamp)
     for change in changes:
         draft.apply(change)
     return draft.finish(), draft.effects
 
 
-class _Draft:
+class _SnapshotDraft:
     def __init__(self, base: Snapshot, stamp: Stamp | None) -> None:
         self.base = base
         self.stamp = stamp
@@ -249,7 +249,7 @@ class _Draft:
         """Stores `new`. If there is a stamp, `new` is a private copy and gets its version and times."""
         kind = kind_of(new)
         if self.stamp is not None:
-            self._stamp(new, old, self.stamp)
+            self._set_version_and_times(new, old, self.stamp)
         editor = self.editor(kind)
         kind.check(editor, old, new)
         editor.put(new)
@@ -259,7 +259,7 @@ class _Draft:
         tables = {kind: editor.finish() for kind, editor in self.editors.items()}
         return self.base.with_tables(self.base.index if self.stamp is None else self.stamp.index, tables)
 
-    def _stamp(self, new: StoreObject, old: StoreObject | None, stamp: Stamp) -> None:
+    def _set_version_and_times(self, new: StoreObject, old: StoreObject | None, stamp: Stamp) -> None:
         meta = new.meta
         if old is None:
             meta.CopyFrom(self.created)

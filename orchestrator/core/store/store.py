@@ -19,7 +19,7 @@ from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1.store_pb2 import Command, CommandResult
 
 from orchestrator.core.store import levels, persistence
-from orchestrator.core.store.audit import AuditLog, records_of
+from orchestrator.core.store.audit import AuditLog, audit_records_of
 from orchestrator.core.store.changes import from_action
 from orchestrator.core.store.collector import WriteCounter, gc_paused
 from orchestrator.core.store.encoding import wrap_key
@@ -77,7 +77,7 @@ class Store:
         return self.watch(*only)[1]
 
     @contextmanager
-    def recording(self) -> Iterator[Sequence[Snapshot]]:
+    def record_snapshots(self) -> Iterator[Sequence[Snapshot]]:
         """The current state, followed by the state after each entry that is applied during the block, up to MAX_RECORDED."""
         with self._lock:
             self._recordings.append(states := [self._snapshot])
@@ -110,36 +110,36 @@ class Store:
         self._expire_requests(index)
         known = self._requests.get(entry.request_id) if entry.request_id else None
         if known is not None:
-            self._publish(self._snapshot.at(index), ())
-            return _result(known.index, written=known.written, replayed=True)
+            self._publish_snapshot(self._snapshot.with_index(index), ())
+            return _serialize_result(known.index, written=known.written, replayed=True)
         try:
             changes = [from_action(action) for action in entry.actions]
             stamp = Stamp(index, entry.at, corrects_times=entry.schema >= levels.CORRECTED_TIMES)
             snapshot, effects = apply_changes(self._snapshot, changes, stamp)
             if entry.schema < levels.LEADER_CHECKS_QUOTAS:
                 check_level6_quotas(self._snapshot, snapshot, changes)
-            levels.check_cluster(snapshot.cluster)
+            levels.check_cluster_level(snapshot.cluster)
         except SwarmError as error:
             if isinstance(error, InternalError):
                 raise
-            self._publish(self._snapshot.at(index), ())
-            return _result(index, error=error)
+            self._publish_snapshot(self._snapshot.with_index(index), ())
+            return _serialize_result(index, error=error)
         written: tuple[Key, ...] = ()
         if entry.request_id:
             written = tuple(dict.fromkeys(key_of(effect.new) for effect in effects if effect.new is not None))
-            self._remember(AppliedRequest(entry.request_id, index, written))
-        self._publish(snapshot, effects)
+            self._remember_request(AppliedRequest(entry.request_id, index, written))
+        self._publish_snapshot(snapshot, effects)
         self.history.add(index, entry.at, [*events_of(effects, snapshot), *entry.events])
         self.audit.add(entry.audit)
-        records = list(records_of(effects, entry)) if entry.HasField("actor") else []
+        records = list(audit_records_of(effects, entry)) if entry.HasField("actor") else []
         self.audit.add(records)
-        self._writes.wrote(len(effects))
-        return _result(index, written=written, is_audited=bool(records))
+        self._writes.record_writes(len(effects))
+        return _serialize_result(index, written=written, is_audited=bool(records))
 
     def capture(self) -> Callable[[], Iterable[bytes]]:
         """Returns a function that writes the current state. It may run later and on another thread."""
-        snapshot, requests, events = self._snapshot, tuple(self._requests.values()), self.history.after(0)
-        audit = self.audit.all()
+        snapshot, requests, events = self._snapshot, tuple(self._requests.values()), self.history.serialized_after(0)
+        audit = self.audit.serialized_records()
         return lambda: persistence.dump(snapshot, requests, events, audit)
 
     def restore(self, index: int, chunks: Iterable[bytes]) -> None:
@@ -150,9 +150,9 @@ class Store:
             self.audit = AuditLog(audit)
         self._requests = {request.request_id: request for request in requests}
         self._request_order = deque(self._requests)
-        self._publish(snapshot, None)
+        self._publish_snapshot(snapshot, None)
 
-    def _publish(self, snapshot: Snapshot, effects: Iterable[ObjectChange] | None) -> None:
+    def _publish_snapshot(self, snapshot: Snapshot, effects: Iterable[ObjectChange] | None) -> None:
         changes = None if effects is None else tuple(effects)
         with self._lock:
             self._snapshot = snapshot
@@ -163,7 +163,7 @@ class Store:
                 for watch in tuple(self._watches):
                     watch.publish(snapshot, changes)
 
-    def _remember(self, request: AppliedRequest) -> None:
+    def _remember_request(self, request: AppliedRequest) -> None:
         self._requests[request.request_id] = request
         self._request_order.append(request.request_id)
 
@@ -176,7 +176,7 @@ class Store:
             del self._requests[order.popleft()]
 
 
-def _result(
+def _serialize_result(
     index: int,
     *,
     written: tuple[Key, ...] = (),

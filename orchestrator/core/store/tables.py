@@ -276,7 +276,7 @@ class VolumeTable(Table[Volume]):
     def with_copy_on(self, node_id: str) -> tuple[Volume, ...]:
         return self._find("copy", node_id)
 
-    def in_set(self, copy_set: str) -> tuple[Volume, ...]:
+    def in_copy_set(self, copy_set: str) -> tuple[Volume, ...]:
         return self._find("set", copy_set)
 
     def ids_in_set(self, copy_set: str) -> tuple[str, ...]:

@@ -46,7 +46,7 @@ def _tally_entries(task: Task) -> list[_Entry]:
     status, id_, node_id, revision_id = task.status, task.id, task.node_id, task.revision_id
     state, wanted = status.state, is_wanted(task)
     entries: list[_Entry] = [("revision", revision_id, id_)]
-    entries += _reported_entries(task)
+    entries += _tally_entries_of_reports(task)
     if node_id:
         entries.append(("node", node_id, id_))
     healthy = state == TASK_STATE_RUNNING and is_healthy(task)
@@ -70,7 +70,7 @@ def _tally_entries(task: Task) -> list[_Entry]:
     return entries
 
 
-def _reported_entries(task: Task) -> Iterator[_Entry]:
+def _tally_entries_of_reports(task: Task) -> Iterator[_Entry]:
     if task.status.open_ports:
         yield "listening", "", task.revision_id
     if task.status.anonymous_volumes:
@@ -148,7 +148,7 @@ class TaskTable(Table[Task]):
         """The ids of the nodes that have tasks, including removed nodes."""
         return [owner for name, owner in self._tallies if name == "node"]
 
-    def loads(self, node_id: str) -> Mapping[tuple[str, bool], int]:
+    def count_resource_holders(self, node_id: str) -> Mapping[tuple[str, bool], int]:
         """How many tasks hold resources of the node, by revision id and by whether they are not marked for shutdown."""
         return self._tally("load", node_id)
 
@@ -163,7 +163,7 @@ class TaskTable(Table[Task]):
         more than the revision's reservations: host ports, or resources for sidecars."""
         return self._tally("exited groups", node_id)
 
-    def exited(self, node_id: str, revision_id: str, needs_more: bool) -> Iterator[Task]:
+    def in_exited_group(self, node_id: str, revision_id: str, needs_more: bool) -> Iterator[Task]:
         """The node's exited tasks in one of the groups that `exited_groups` returns."""
         return self._with_ids(self._tally("exited", f"{node_id}/{revision_id}/{needs_more}"))
 
@@ -173,15 +173,15 @@ class TaskTable(Table[Task]):
         Completed tasks of jobs are left out."""
         return self._tally("exited on", service_id)
 
-    def states(self, service_id: str) -> Mapping[tuple[TaskState.ValueType, TaskState.ValueType, bool], int]:
+    def count_by_state(self, service_id: str) -> Mapping[tuple[TaskState.ValueType, TaskState.ValueType, bool], int]:
         """How many tasks a service has, by observed state, desired state, and whether they are healthy."""
         return self._tally("states", service_id)
 
     def count_of_service(self, service_id: str) -> int:
-        return sum(self.states(service_id).values())
+        return sum(self.count_by_state(service_id).values())
 
     def any_wanted(self, service_id: str) -> bool:
-        return any(desired < TASK_STATE_SHUTDOWN for _, desired, _ in self.states(service_id))
+        return any(desired < TASK_STATE_SHUTDOWN for _, desired, _ in self.count_by_state(service_id))
 
     def of_revision(self, revision_id: str) -> Iterator[Task]:
         return self._with_ids(self._tally("revision", revision_id))
@@ -201,28 +201,28 @@ class TaskTable(Table[Task]):
         """The standard database ports that the service's tasks have opened, or that their image exposes."""
         return self._tally("database ports", service_id)
 
-    def running(self, service_id: str) -> tuple[int, int]:
+    def count_running_and_healthy(self, service_id: str) -> tuple[int, int]:
         """The number of live running tasks of a service, and how many of these are healthy."""
         running = all_healthy = 0
-        for (state, desired, healthy), count in self.states(service_id).items():
+        for (state, desired, healthy), count in self.count_by_state(service_id).items():
             if state == TASK_STATE_RUNNING and desired < TASK_STATE_SHUTDOWN:
                 running += count
                 all_healthy += count * healthy
         return running, all_healthy
 
-    def serving(self, service_id: str) -> int:
-        return self.states(service_id).get((TASK_STATE_RUNNING, TASK_STATE_RUNNING, True), 0)
+    def count_serving(self, service_id: str) -> int:
+        return self.count_by_state(service_id).get((TASK_STATE_RUNNING, TASK_STATE_RUNNING, True), 0)
 
     def any_completed(self, service_id: str) -> bool:
-        return any(state == TASK_STATE_COMPLETE for state, _, _ in self.states(service_id))
+        return any(state == TASK_STATE_COMPLETE for state, _, _ in self.count_by_state(service_id))
 
-    def troubled(self, service_id: str) -> Iterator[Task]:
+    def with_problems(self, service_id: str) -> Iterator[Task]:
         """The service's tasks that are neither running nor marked for shutdown, and that have a problem.
 
         Each has an error, cannot be placed, or replaces a task that failed."""
         return self._with_ids(self._tally("troubled", service_id))
 
-    def failures(self, revision_id: str, since: float, until: float) -> Counter[str]:
+    def count_failures_by_node(self, revision_id: str, since: float, until: float) -> Counter[str]:
         """How many tasks of the revision became FAILED or REJECTED between two wall-clock times, by node id.
 
         The period is widened to whole minutes."""
@@ -289,7 +289,7 @@ class TaskEditor(Editor[Task]):
         self._tallies = _NestedDraft(table._tallies)
         self._steps: dict[_Entry, int] = {}  # by how much each count changes
 
-    def holder(self, network_id: str, address: str) -> str:
+    def address_holder(self, network_id: str, address: str) -> str:
         """The id of the task that holds an address of a network. Empty if the address is free."""
         return self._by_network[network_id].get(address) or ""
 
@@ -301,10 +301,10 @@ class TaskEditor(Editor[Task]):
             if task is not None:
                 for entry in _tally_entries(task):
                     steps[entry] = steps.get(entry, 0) + step
-        held, holds = _addresses(old), _addresses(new)
+        held, holds = _held_addresses(old), _held_addresses(new)
         if held != holds:
             for network_id, address in held - holds:
-                if self.holder(network_id, address) == id_:
+                if self.address_holder(network_id, address) == id_:
                     del self._by_network[network_id][address]
             for network_id, address in holds - held:
                 self._by_network[network_id][address] = id_
@@ -332,7 +332,7 @@ class TaskEditor(Editor[Task]):
         return TaskTable(finish_draft(self._objects), *indexes)
 
 
-def _addresses(task: Task | None) -> set[tuple[str, str]]:
+def _held_addresses(task: Task | None) -> set[tuple[str, str]]:
     """The networks and addresses that the task holds. It holds them until it is confirmed stopped."""
     if task is None or not task.attachments or is_confirmed_stopped(task):
         return set()

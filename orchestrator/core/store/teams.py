@@ -15,7 +15,7 @@ class TeamTable(Table[Team]):
 
     __slots__ = ()
 
-    def specs(self, names: Iterable[str]) -> list[TeamSpec]:
+    def specs_of_teams(self, names: Iterable[str]) -> list[TeamSpec]:
         return [team.spec for name in sorted(names) for team in self.named(name)]
 
     def owner_of(self, name: str) -> Team | None:
@@ -31,13 +31,16 @@ class TeamTable(Table[Team]):
 def check_team(teams: Editor[Team], old: Team | None, new: Team) -> None:
     check_name(teams, old, new)
     for other in filter(None, map(teams.get, sorted(set(teams.find("all", True)) - {new.id}))):
-        if shared := (*_shared_possessions(new.spec, other.spec), *_shared_possessions(other.spec, new.spec)):
+        if shared := (
+            *_describe_shared_resources(new.spec, other.spec),
+            *_describe_shared_resources(other.spec, new.spec),
+        ):
             raise AlreadyExists(
                 f'team "{new.spec.name}" would share the {shared[0]} with team "{other.spec.name}"; choose another'
             )
 
 
-def _shared_possessions(team: TeamSpec, other: TeamSpec) -> Iterator[str]:
+def _describe_shared_resources(team: TeamSpec, other: TeamSpec) -> Iterator[str]:
     """The prefixes, domains, ports and repositories of `team` that `other` owns too."""
     yield from (f"name {each}" for each in prefixes_of(team) if owns_name(other, each))
     yield from (f"domain {each}" for each in team.domains if owns_domain(other, each))

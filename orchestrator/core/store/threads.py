@@ -18,7 +18,7 @@ _READERS = cpu_threads("reader")
 
 async def run_scan[T](snapshot: Snapshot, scan: Callable[[Snapshot], T], *, about: Message | None = None) -> T:
     """Returns `scan(snapshot)`. The scan runs on another thread if the snapshot or the message `about` is large."""
-    if not (is_large(about) or _is_large(snapshot)):
+    if not (is_large(about) or _is_snapshot_large(snapshot)):
         return scan(snapshot)
     return await off_loop(partial(scan, snapshot), _READERS)
 
@@ -30,19 +30,21 @@ async def run_lookup[T](snapshot: Snapshot, show: Callable[[Snapshot], T]) -> T:
     return show(snapshot) if len(snapshot.tasks) + len(snapshot.nodes) < LARGE else await run_scan(snapshot, show)
 
 
-def _is_large(snapshot: Snapshot) -> bool:
+def _is_snapshot_large(snapshot: Snapshot) -> bool:
     return (
-        snapshot.size() >= LARGE or _are_large(snapshot.services) or _have_templates(snapshot.table(kinds.RELEASE_FILE))
+        snapshot.size() >= LARGE
+        or _are_services_large(snapshot.services)
+        or _may_have_templates(snapshot.table(kinds.RELEASE_FILE))
     )
 
 
 @lru_cache(maxsize=1)  # a table never changes, and to measure a message is to serialize it
-def _are_large(services: Iterable[Message]) -> bool:
+def _are_services_large(services: Iterable[Message]) -> bool:
     return any(total >= LARGE_SERVICES for total in accumulate(each.ByteSize() for each in services))
 
 
 @lru_cache(maxsize=1)
-def _have_templates(files: Iterable[ReleaseFile]) -> bool:
+def _may_have_templates(files: Iterable[ReleaseFile]) -> bool:
     """Whether any file of a release may contain a template.
 
     Releases, rollbacks and rehearsals check these files. Their messages have only the files' ids, so the size of a

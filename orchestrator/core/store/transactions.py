@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import Event
 
 from orchestrator.core.consensus import Consensus
 from orchestrator.core.store import levels
-from orchestrator.core.store.audit import is_recorded, with_target_name
+from orchestrator.core.store.audit import is_audited_kind, with_target_name
 from orchestrator.core.store.changes import Change, Create, Update, key_of_change, split_changes, to_action
 from orchestrator.core.store.encoding import unwrap_key
 from orchestrator.core.store.kinds import VERIFIED_IMAGE, key_of
@@ -87,10 +87,10 @@ class Transactions:
         audit = [with_target_name(self._store.snapshot(), record) for record in audit]
         result = await self._propose(changes, Command(request_id=request_id, events=events, audit=audit), timeout)
         if result.replayed:
-            return self._replayed(result)
-        return Result(result.index, tuple(self._as_stored(changes, result.index)))
+            return self._result_of_first_attempt(result)
+        return Result(result.index, tuple(self._written_objects(changes, result.index)))
 
-    async def record(self, record: AuditRecord) -> None:
+    async def commit_audit_record(self, record: AuditRecord) -> None:
         """Stores the audit record of the current call now, and not in a batch that may be lost. Raises what `commit` raises."""
         call = current_call()
         record.MergeFrom(AuditRecord(actor=call.actor, at=timestamp(self._clock.wall()), count=1))
@@ -105,7 +105,7 @@ class Transactions:
         call, changed_kinds = current_call(), {key_of_change(change)[0] for change in changes}
         for kind in changed_kinds:
             levels.check_writable(kind.since, level, f"a {kind.name}")
-        actor = call.actor if any(map(is_recorded, changed_kinds)) else None
+        actor = call.actor if any(map(is_audited_kind, changed_kinds)) else None
         command.MergeFrom(Command(schema=level, proposer=self._proposer, at=at, actor=actor))
         for change in changes:
             to_action(change, command.actions.add())
@@ -162,12 +162,12 @@ class Transactions:
         """Waits until every earlier proposal is either applied here or lost for good. Raises Unavailable."""
         return await self._consensus.read_barrier(timeout=timeout)
 
-    def _replayed(self, result: CommandResult) -> Result:
+    def _result_of_first_attempt(self, result: CommandResult) -> Result:
         snapshot = self._store.snapshot()
         found = (snapshot.get(*unwrap_key(key)) for key in result.written)
         return Result(result.index, tuple(obj for obj in found if obj is not None), replayed=True)
 
-    def _as_stored(self, changes: Sequence[Change], index: int) -> list[StoreObject]:
+    def _written_objects(self, changes: Sequence[Change], index: int) -> list[StoreObject]:
         """The objects as this transaction wrote them, even if a later entry has changed them again."""
         snapshot = self._store.snapshot()
         objects: list[StoreObject] = []

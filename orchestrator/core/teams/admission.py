@@ -39,7 +39,7 @@ _JUDGED: Collection[Kind[Any]] = (
 
 def team_specs(snapshot: Snapshot, names: Collection[str]) -> list[TeamSpec]:
     """The specs of the named teams. Raises PermissionDenied if there is none."""
-    if found := snapshot.teams.specs(names):
+    if found := snapshot.teams.specs_of_teams(names):
         return found
     raise PermissionDenied("you may deploy in no team; an administrator can change that with `swarmctl user update`")
 

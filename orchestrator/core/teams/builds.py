@@ -70,7 +70,7 @@ def _check_builder(snapshot: Snapshot, teams: Collection[str], node: Node, optio
 
 def allowed_build_nodes(snapshot: Snapshot, caller: Peer) -> list[Node]:
     """The nodes that meet the constraints of the caller's teams, or all if there is no such node."""
-    teams = snapshot.teams.specs(caller.deploys) if is_team_member(caller) else []
+    teams = snapshot.teams.specs_of_teams(caller.deploys) if is_team_member(caller) else []
     constraints = [parse_constraint(text) for team in teams for text in team.constraints]
     allowed = [node for node in snapshot.nodes if all(each.allows(node) for each in constraints)]
     return allowed or list(snapshot.nodes)

@@ -105,7 +105,7 @@ class Sight:
 
     def __init__(self, snapshot: Snapshot, caller: Peer) -> None:
         self._snapshot, self._caller = snapshot, caller
-        self._teams = snapshot.teams.specs(caller.teams)
+        self._teams = snapshot.teams.specs_of_teams(caller.teams)
         self._owns = name_matcher(prefix for team in self._teams for prefix in prefixes_of(team))
 
     def sees(self, type_: str, name: str) -> bool:

@@ -201,7 +201,7 @@ def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[CompleteCopy]:
 
 def others_in_set(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
     """The other volumes in the volume's copy set. During a failover, some of them may have their new primary node already."""
-    return [each for each in snapshot.volumes.in_set(volume.copy_set) if each.id != volume.id]
+    return [each for each in snapshot.volumes.in_copy_set(volume.copy_set) if each.id != volume.id]
 
 
 def max_recent_copy_age(volume: Volume) -> float:

@@ -78,7 +78,7 @@ def _missing_tasks(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
         ready, required = counts.of(service).healthy, counts.of(service).expected
         if (missing := required - ready) > 0 and not is_job(service.spec):
             problem = f"service {service.spec.name} has {ready} of {required} tasks ready"
-            if any(map(remedy_of, snapshot.tasks.troubled(service.id))):
+            if any(map(remedy_of, snapshot.tasks.with_problems(service.id))):
                 problem += f", and waits for its data; `{swarmctl('status')}` says how it can continue"
             yield Shortage(id=service.id, missing=missing, problem=problem, involves_node=service.id in here)
 

@@ -56,7 +56,7 @@ def refused_change(patch: pytest.MonkeyPatch, bad: str) -> None:
 
 
 def allocator(patch: pytest.MonkeyPatch, bad: str) -> None:
-    raising(patch, _Allocation, "_needs_of", lambda _, revision_id, service_id: service_id == bad)
+    raising(patch, _Allocation, "_task_template_of", lambda _, revision_id, service_id: service_id == bad)
 
 
 def scheduler(patch: pytest.MonkeyPatch, bad: str) -> None:

@@ -226,7 +226,7 @@ class Swarm:
         )
 
     def ever_down(self):
-        events = self.store.history.of("node", "update", since=0.0)
+        events = self.store.history.events_since("node", "update", since=0.0)
         return {event.id for event in events if event.attributes.get("state.new") == "down"}
 
 

@@ -243,4 +243,4 @@ def new_specs(snapshot: Snapshot, rehearsal: Release) -> Sequence[types.ServiceS
 
 def _release(snapshot: Snapshot, stack: str, number: int) -> Release:
     """The stack's release with this number. Empty if it is gone."""
-    return snapshot.releases.numbered(stack, number) or Release()
+    return snapshot.releases.with_number(stack, number) or Release()

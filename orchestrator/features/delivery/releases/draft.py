@@ -280,7 +280,7 @@ class Draft:
         """Whether the service may return to its version `old` if this rollback breaks it.
 
         The version must not be known to fail. A rollback that itself undoes a rollback has no fallback."""
-        failed = self.base.releases.undone_by(self.release) or Release()
+        failed = self.base.releases.failed_release_undone_by(self.release) or Release()
         if failed.restores or failed.failed_service == old.spec.name or is_job(old.spec):
             return False
         return UNFINISHED_DEPLOY not in old.spec.task.placement.constraints and not is_broken(self.base, old, self.now)

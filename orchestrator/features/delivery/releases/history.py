@@ -228,7 +228,11 @@ class ReleaseHistory:
             if service.revision_id in released:
                 continue
             revision = self.snapshot.revisions.get(last_served_revision_id(self.snapshot, service))
-            if revision and revision.id != service.revision_id and not self.snapshot.missing(revision.spec.task):
+            if (
+                revision
+                and revision.id != service.revision_id
+                and not self.snapshot.describe_missing_object(revision.spec.task)
+            ):
                 earlier = copy_of(service)
                 earlier.spec.CopyFrom(restored_spec(self.snapshot, service, revision)[0])
                 yield Update(earlier)

@@ -58,7 +58,7 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Relea
     if any(each.progress.outcome != OUTCOME_CONVERGED for each in measured):
         return ReleaseOutcome(stable_in=earliest(each.progress.stable_in or None for each in measured))
     if name := next((entry.name for entry in deciding if entry.name in taken), ""):
-        later = snapshot.releases.numbered(release.stack, taken[name]) or stacks.Release(number=taken[name])
+        later = snapshot.releases.with_number(release.stack, taken[name]) or stacks.Release(number=taken[name])
         return ReleaseOutcome(
             stacks.RELEASE_STATE_SUPERSEDED, Conflict(f"{describe_release(later)} replaced service {name}")
         )

@@ -198,7 +198,7 @@ def _settle_database_versions(history: ReleaseHistory, release: Release, stack: 
     """Makes the rollback of a deployment keep the database versions that have opened their data.
 
     Returns False while those versions are not known."""
-    failed = history.snapshot.releases.undone_by(release)
+    failed = history.snapshot.releases.failed_release_undone_by(release)
     if failed is None or failed.restores:
         return True
     if is_opening_data(history.snapshot, stack, is_late=is_late):

@@ -62,7 +62,7 @@ def _rollback_reason(snapshot: Snapshot, name: str, rollback: Release) -> UndoRe
 
     If the service that failed is rolled back too, the reasons of the others only refer to it. So `status` shows one
     problem."""
-    failed = snapshot.releases.undone_by(rollback)
+    failed = snapshot.releases.failed_release_undone_by(rollback)
     if failed is None:
         return UndoReason()
     bad, good = (

@@ -110,7 +110,11 @@ def _keep_later_versions(history: ReleaseHistory, stack: Stack, spared: Collecti
     specs, gone = by_name(stack, "service"), [spec for spec in stack.services if spec.name not in running]
     for service in services_of(snapshot, history.name):
         name, ids = service.spec.name, (last_served_revision_id(snapshot, service), service.previous_revision_id)
-        revisions = (each for each in map(snapshot.revisions.get, ids) if each and not snapshot.missing(each.spec.task))
+        revisions = (
+            each
+            for each in map(snapshot.revisions.get, ids)
+            if each and not snapshot.describe_missing_object(each.spec.task)
+        )
         ran = next((each for each in revisions if each.meta.created_index < since), None)
         if ran is None or ran.meta.created_index <= history.ran[-1].meta.created_index:
             continue

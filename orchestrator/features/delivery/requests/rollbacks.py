@@ -152,7 +152,7 @@ def _follows_own_failure(ledger: Ledger, history: ReleaseHistory, user: str, now
     if own.release == history.last.number:
         return False  # its changes are still to be undone
     if record and record.undone_by:  # the command waits for that rollback too
-        record = ledger.snapshot.releases.numbered(ledger.name, record.undone_by) or record
+        record = ledger.snapshot.releases.with_number(ledger.name, record.undone_by) or record
     ended_at = seconds_of(record.meta.updated_at if record else own.created_at)
     later = (each for each in history.releases if seconds_of(each.meta.created_at) > ended_at)
     later = (each for each in later if has_outcome(each) or now > ended_at + SCRIPT_DELAY)

@@ -94,7 +94,7 @@ def is_unsubmitted(request: Request) -> bool:
 def release_or_rehearsal_of(snapshot: Snapshot, name: str, request: Request) -> Release | None:
     """Returns the request's release, or its rehearsal if it has no release yet."""
     if request.release:
-        return snapshot.releases.numbered(name, request.release)
+        return snapshot.releases.with_number(name, request.release)
     return snapshot.releases.get(request.rehearsal_id)
 
 

@@ -36,7 +36,7 @@ def losses(history: EventHistory, now: float) -> Counter[str]:
     """How often each node went down recently, by node id."""
     return Counter(
         event.id
-        for event in history.of("node", "update", since=now - FLAP_WINDOW)
+        for event in history.events_since("node", "update", since=now - FLAP_WINDOW)
         if event.attributes.get("state.new") == "down"
         and "cause" not in event.attributes
         and not is_ahead(event.at.seconds, now)
@@ -45,7 +45,7 @@ def losses(history: EventHistory, now: float) -> Counter[str]:
 
 def times_of_losses(history: EventHistory, now: float) -> list[float]:
     """The times at which nodes went down recently, for any cause. Includes nodes that are back or were removed."""
-    events = history.of("node", "update", since=now - FLAP_WINDOW)
+    events = history.events_since("node", "update", since=now - FLAP_WINDOW)
     return [seconds_of(event.at) for event in events if event.attributes.get("state.new") == "down"]
 
 

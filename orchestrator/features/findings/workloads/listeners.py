@@ -50,7 +50,7 @@ def _closed_port_findings(snapshot: Snapshot, service: types.Service, reports: R
         return
     (port, source), closed = max(by_port.items(), key=lambda item: len(item[1]))
     name, listeners = service.spec.name, closed[0].listeners
-    _, serving = snapshot.tasks.running(service.id)
+    _, serving = snapshot.tasks.count_running_and_healthy(service.id)
     some = f" in {len(closed)} of its {serving} tasks" if len(closed) < serving else ""
     if any(each.port == port for each in listeners):
         advice = f"make the program listen on 0.0.0.0:{port}"

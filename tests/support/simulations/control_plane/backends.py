@@ -134,7 +134,7 @@ class BackendWorld(StackWorld):
         """Deploys, and returns the release when it and its rollback have ended."""
         number = self.deploy(system(self.shape, **images)).number
         self.finish()
-        return self.snapshot.releases.numbered("shop", number)
+        return self.snapshot.releases.with_number("shop", number)
 
     def images(self) -> dict[str, set[str]]:
         return {name: {self.image_of(task) for task in self.serving(self.service(name).id)} for name in PORTS}

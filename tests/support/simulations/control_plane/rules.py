@@ -104,7 +104,7 @@ class Rules:
             for obj in after.table(kind):
                 self._remember(obj)
         for service in after.services:
-            gone = "" if service.removing else after.missing(service.spec.task)
+            gone = "" if service.removing else after.describe_missing_object(service.spec.task)
             assert not gone, f"service {service.spec.name} names {gone}, which was removed"
         if author == "core":
             for service in after.services:

@@ -167,7 +167,7 @@ class Rules:
 
     def _undoes_no_command(self, before, change):
         """For the rollback of a release. That of a service may find that the command's change fails too."""
-        failed = change.release and self._world.snapshot.releases.undone_by(change.release)
+        failed = change.release and self._world.snapshot.releases.failed_release_undone_by(change.release)
         if failed:
             for name in _changed_by_commands(self._history.changes[:-1], since=_created_at(failed)):
                 if _settings(change)[name] != _settings(before)[name]:

@@ -107,7 +107,7 @@ async def test_a_rejoin_is_in_the_audit_log_before_the_host_has_its_certificate(
     await host.cluster.transactions.commit([Update(cluster)])
     host.expire("m1", Role.MANAGER, RootAuthority.create("other", time.time()))
     await host.rejoins(host.cluster.token(MANAGER))
-    record = AuditRecord.FromString(host.cluster.store.audit.all()[-1])
+    record = AuditRecord.FromString(host.cluster.store.audit.serialized_records()[-1])
     assert (record.action, record.target, record.actor.origin) == ("node rejoin", "host1", "127.0.0.1")
     assert record.detail == "with the managers' join token"
 

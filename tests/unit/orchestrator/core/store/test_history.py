@@ -19,7 +19,7 @@ class Bench:
         self.commit = Transactions(self.log, self.store, proposer="m1", clock=self.clock).commit
 
     def events(self, after: int = 0) -> list[types.Event]:
-        return [types.Event.FromString(data) for data in self.store.history.after(after)]
+        return [types.Event.FromString(data) for data in self.store.history.serialized_after(after)]
 
     def emitted(self, after: int = 0) -> list[str]:
         """`service create a` and the attributes beside the name."""
@@ -102,7 +102,7 @@ async def test_another_member_has_the_same_history_from_a_snapshot_and_the_later
     other = Store()
     other.restore(2, stream)
     other.apply(3, bench.log.entries[2])
-    assert other.history.after(0) == bench.store.history.after(0)
+    assert other.history.serialized_after(0) == bench.store.history.serialized_after(0)
     assert bench.emitted() == ["service create a", "task attach a.1", "service create b"]
     assert [event.index for event in bench.events()] == [1, 2, 3]
 
@@ -115,6 +115,6 @@ async def test_frequent_events_do_not_displace_rare_ones(bench: Bench) -> None:
 
 
 async def test_a_waiter_for_updates_is_woken_by_entries_without_changes(bench: Bench) -> None:
-    with bench.store.history.updates() as updates:
+    with bench.store.history.watch_for_events() as updates:
         await bench.commit([], events=[types.Event(type="node", action="update")])
         await asyncio.wait_for(updates.wait(), 20)

@@ -29,4 +29,4 @@ def test_the_counts_follow_every_change() -> None:
         for service_id in ("s0", "s1", "s2"):
             tasks = [task for task in snapshot.tasks.of_service(service_id) if is_live(task)]
             running = [task for task in tasks if task.status.state == types.TASK_STATE_RUNNING]
-            assert snapshot.tasks.running(service_id) == (len(running), sum(map(is_healthy, running)))
+            assert snapshot.tasks.count_running_and_healthy(service_id) == (len(running), sum(map(is_healthy, running)))

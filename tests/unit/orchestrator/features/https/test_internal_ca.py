@@ -57,7 +57,7 @@ async def test_renewal_on_request_shows_no_key() -> None:
         await until(lambda: sites.stored("web.test").private_key_pem != first.private_key_pem)
     cluster = await api.service.GetCluster(control.GetClusterRequest(), CONTEXT)
 
-    seen = [response.SerializeToString(), cluster.SerializeToString(), *api.store.history.after(0)]
+    seen = [response.SerializeToString(), cluster.SerializeToString(), *api.store.history.serialized_after(0)]
     assert not any(b"PRIVATE KEY" in data for data in seen)
     with pytest.raises(InvalidArgument, match="has no plain calls"):
         await api.service.RemoveObject(control.RemoveRequest(kind="site_certificate", reference="web.test"), CONTEXT)

@@ -58,8 +58,8 @@ def test_changes_are_recorded_once_with_the_names_of_fields_and_without_values(s
     assert "not one of" in swarm.run("audit -f type=x", InvalidArgument.exit_code)
     restored = Store()
     restored.restore(swarm.api.snapshot.index, swarm.api.store.capture()())
-    assert restored.audit.all() == swarm.api.store.audit.all()
-    assert b"hunter2" not in b"".join(restored.audit.all())
+    assert restored.audit.serialized_records() == swarm.api.store.audit.serialized_records()
+    assert b"hunter2" not in b"".join(restored.audit.serialized_records())
 
 
 @pytest.mark.slow
