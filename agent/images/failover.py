@@ -14,6 +14,7 @@ from swarm.basics.errors import InvalidArgument, NotFound, ResourceExhausted, Sw
 from swarm.concurrency.cancellation import raise_if_cancelled
 from swarm.concurrency.pulse import Pulse
 from swarm.concurrency.retry import Backoff
+from swarm.specs.images.references import pin_to_digest
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import FailoverImages
 
@@ -37,7 +38,7 @@ class _Need(NamedTuple):
 
     @property
     def reference(self) -> str:
-        return f"{self.name.partition('@')[0]}@{self.digest}" if self.digest else self.name
+        return pin_to_digest(self.name, self.digest)
 
     async def read_logins(self) -> Iterable[types.LoginSpec]:
         return [types.LoginSpec.FromString(each) for each in self.logins]

@@ -15,12 +15,12 @@ from typing import NamedTuple
 from swarm.basics.errors import FailedPrecondition, InternalError, InvalidArgument
 from swarm.concurrency.cancellation import run_shielded
 from swarm.images.compression import DAMAGED
+from swarm.specs.images.references import ImageReference
 from swarm.specs.images.uploads import MAX_CONFIG_BYTES, parse_configuration
 
 from agent.host.disk import disk_error, remove_tree, scratch
 from agent.images import archives, confined
 from agent.images.archives import Listed, Part
-from agent.images.reference import Reference
 from agent.images.registry.sources import restricts_images
 from agent.images.storage.buildah import PULL_TIMEOUT
 from agent.images.storage.directory import Storage
@@ -92,7 +92,7 @@ def _shown(record: ImageRecord | None) -> list[str]:
     return [] if record is None else list(record.visible_names or [f"sha256:{record.id}"])
 
 
-def _tag(storage: Storage, name: str) -> Reference:
+def _tag(storage: Storage, name: str) -> ImageReference:
     if (tag := storage.reference(name)).digest:
         raise archives.damaged(f"the name {name} has a digest")
     return tag

@@ -12,9 +12,9 @@ from swarm.basics.errors import (
     SwarmError,
     Unavailable,
 )
+from swarm.specs.images.references import ImageReference
 
 from agent.host.disk import MAKE_ROOM
-from agent.images.reference import Reference
 
 # buildah prints these lines after the registry has sent an image's manifest.
 PULLED = ("Getting image source signatures", "Copying ", "Writing manifest", "Storing signatures")
@@ -140,13 +140,13 @@ def _about_image(subject: str, text: str, short: str) -> SwarmError:
     return InternalError(f"{subject}: {short}")
 
 
-def explain_login(target: Reference, stderr: str) -> SwarmError:
+def explain_login(target: ImageReference, stderr: str) -> SwarmError:
     """Like `explain`, for a login that was tried."""
     is_wrong = "invalid username/password" in stderr
     return login_error(target, PermissionDenied(stderr) if is_wrong else explain(f"image {target}", stderr))
 
 
-def login_error(target: Reference, error: SwarmError) -> SwarmError:
+def login_error(target: ImageReference, error: SwarmError) -> SwarmError:
     """Turns the error about an image into one about the login for its registry."""
     if isinstance(error, PermissionDenied):
         return PermissionDenied(f"the registry {target.registry} refuses this login: wrong user name or password")

@@ -9,11 +9,11 @@ from typing import Any
 from swarm.basics.errors import InternalError, InvalidArgument
 from swarm.concurrency.cancellation import run_shielded
 from swarm.images.documents import digest_of
+from swarm.specs.images.references import ImageReference
 
 from agent.host import disk
 from agent.images.interface import PushResult
 from agent.images.messages import Unsupported, skipped_blob
-from agent.images.reference import Reference
 from agent.images.registry.manifests import layer_digests
 from agent.images.registry_access import RegistryAccess
 from agent.images.storage.buildah import PULL_TIMEOUT, RETRY_OPTIONS
@@ -59,7 +59,7 @@ class Outgoing:
             layers.suspects.update(one.id for one in layers.of_images(filter(None, [layers.by_id(stored_id)])))
             raise
 
-    async def _send(self, image_id: str, wanted: Reference, auth: str) -> AsyncGenerator[str]:
+    async def _send(self, image_id: str, wanted: ImageReference, auth: str) -> AsyncGenerator[str]:
         """buildah pushes, unless our own client can reuse layers, and the registry takes its uploads."""
         from agent.images.upload import ImageUpload  # loads the HTTP client
 

@@ -17,9 +17,10 @@ from typing import Any
 
 from swarm.basics.errors import FailedPrecondition, Unavailable
 from swarm.basics.names import NEXT_ADDRESS_DELAY
+from swarm.specs.images.references import ImageReference
+from swarm.specs.images.registries import PUBLIC_HOST, PUBLIC_REGISTRY
 
 from agent.images.messages import PULLED, explain
-from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
 from agent.images.registry.sources import sources_of
 
 STALL_TIMEOUT = 3.0  # seconds without output before we report that the registry has not answered
@@ -60,11 +61,11 @@ class _Pull:
 class Pulls:
     """The running pulls. `pull` runs one pull to completion and reports its problems through `OnStall`."""
 
-    def __init__(self, pull: Callable[[Reference, str, OnStall], Awaitable[None]]) -> None:
+    def __init__(self, pull: Callable[[ImageReference, str, OnStall], Awaitable[None]]) -> None:
         self._pull = pull
         self._running: dict[tuple[str, str], _Pull] = {}
 
-    async def join(self, wanted: Reference, auth: str, on_stall: OnStall) -> None:
+    async def join(self, wanted: ImageReference, auth: str, on_stall: OnStall) -> None:
         """Waits for the pull of an image, and starts it if necessary.
 
         A pull is cancelled if no caller waits for it. But if its node was silent for a moment, the task's successor needs
@@ -94,7 +95,7 @@ class Pulls:
         self._forget(key, pull)
         pull.job.cancel()
 
-    def _start(self, key: tuple[str, str], wanted: Reference, auth: str) -> _Pull:
+    def _start(self, key: tuple[str, str], wanted: ImageReference, auth: str) -> _Pull:
         def broadcast(problem: str) -> None:
             pull.problem = problem
             for listener in pull.listeners:
@@ -117,7 +118,7 @@ class Pulls:
             del self._running[key]
 
 
-async def steps_of(lines: AsyncGenerator[str], wanted: Reference) -> AsyncGenerator[PullStep]:
+async def steps_of(lines: AsyncGenerator[str], wanted: ImageReference) -> AsyncGenerator[PullStep]:
     """Turns the output of `buildah pull` into steps."""
     async with aclosing(lines):
         async for line in lines:
@@ -130,7 +131,7 @@ async def steps_of(lines: AsyncGenerator[str], wanted: Reference) -> AsyncGenera
 
 
 async def watched(
-    steps: AsyncGenerator[PullStep], wanted: Reference, probe: Probe, *, stall_timeout: float = STALL_TIMEOUT
+    steps: AsyncGenerator[PullStep], wanted: ImageReference, probe: Probe, *, stall_timeout: float = STALL_TIMEOUT
 ) -> AsyncGenerator[PullStep]:
     """Yields the lines of a pull, and each change of its problem. Raises Unavailable if `probe` cannot reach the registry."""
     subject = f"image {wanted}"
@@ -204,7 +205,7 @@ async def unreachable(registry: str) -> str:
 
 
 def uses_proxy_or_mirror(
-    wanted: Reference, registries_files: Iterable[str], environment: Mapping[str, str] | None = None
+    wanted: ImageReference, registries_files: Iterable[str], environment: Mapping[str, str] | None = None
 ) -> bool:
     """Whether a pull may go through a proxy or to another registry, such as a mirror.
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 from swarm.basics.errors import PermissionDenied
 from swarm.host.process import run
 from swarm.identity.peers import TlsFiles
+from swarm.specs.images.references import ImageReference
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.images.messages import explain_login
-from agent.images.reference import Reference
 from agent.images.registry.credentials import check_auth
 from agent.images.registry.sources import PullSource, needs_buildah, sources_of
 from agent.images.storage.directory import Storage
@@ -40,11 +40,11 @@ class RegistryAccess:
         """Whether buildah must make this host's logins, pulls and pushes."""
         return needs_buildah(self._buildah.host_registries())
 
-    def to(self, wanted: Reference, auth: str) -> tuple[Sequence[PullSource], FindLogin, TlsFiles | None]:
+    def to(self, wanted: ImageReference, auth: str) -> tuple[Sequence[PullSource], FindLogin, TlsFiles | None]:
         """The arguments of most methods of `Registries`. Raises FailedPrecondition if this host blocks the registry."""
         tls = self._tls if wanted.registry == self._buildah.default_registry and self._tls.are_stored() else None
 
-        async def find_login(reference: Reference) -> LoginSpec | None:
+        async def find_login(reference: ImageReference) -> LoginSpec | None:
             if auth and reference.registry == wanted.registry:
                 username, password = check_auth(auth)
                 return LoginSpec(username=username, password=password)
@@ -52,7 +52,7 @@ class RegistryAccess:
 
         return sources_of(wanted, self._buildah.host_registries()), find_login, tls
 
-    async def ask[T](self, question: Callable[..., Awaitable[T]], wanted: Reference, auth: str) -> T:
+    async def ask[T](self, question: Callable[..., Awaitable[T]], wanted: ImageReference, auth: str) -> T:
         """Calls `question` with the results of `to`, and again with other credentials if the registry refuses these."""
         try:
             return await question(*self.to(wanted, auth))
@@ -75,7 +75,7 @@ class RegistryAccess:
         if done.exit_code:
             raise explain_login(target, done.complaint)
 
-    async def tag(self, wanted: Reference, auth: str, digests: Sequence[str]) -> bytes | None:
+    async def tag(self, wanted: ImageReference, auth: str, digests: Sequence[str]) -> bytes | None:
         """See `Registries.tag`."""
         if not digests or wanted.digest or self.needs_buildah():
             return None
@@ -83,12 +83,12 @@ class RegistryAccess:
         return await self.registries.tag(source, await find_login(wanted), tls, digests)
 
     @asynccontextmanager
-    async def pushing(self, wanted: Reference, auth: str) -> AsyncIterator[Client]:
+    async def pushing(self, wanted: ImageReference, auth: str) -> AsyncIterator[Client]:
         source, find_login, tls = self._directly_to(wanted, auth)
         async with self.registries.pushing(source, await find_login(wanted), tls) as client:
             yield client
 
-    def _directly_to(self, wanted: Reference, auth: str) -> tuple[PullSource, FindLogin, TlsFiles | None]:
+    def _directly_to(self, wanted: ImageReference, auth: str) -> tuple[PullSource, FindLogin, TlsFiles | None]:
         """Like `to`, for logins and pushes. Mirrors and other locations serve only pulls."""
         (*_, source), find_login, tls = self.to(wanted, auth)
         return replace(source, reference=wanted), find_login, tls

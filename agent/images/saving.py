@@ -10,18 +10,18 @@ from typing import Any
 from swarm.basics.errors import NotFound
 from swarm.images import archive as tar
 from swarm.images.documents import INDEX, MANIFEST, blob_path, descriptor, digest_of, manifest_of
-from swarm.specs.images.references import parse_image_reference
+from swarm.specs.images.references import ImageReference, parse_image_reference, repository_of, split_reference
 
-from agent.images.reference import Reference, image_id
+from agent.images.reference import image_id
 from agent.images.storage import layer_archives, lookup
 from agent.images.storage.layers import ImageRecord, Layers
 
-type Names = Mapping[str, Reference]  # by the name as the user wrote it, with its tag
+type Names = Mapping[str, ImageReference]  # by the name as the user wrote it, with its tag
 
 
 def chosen(layers: Layers, texts: Sequence[str], parse: lookup.Parse) -> Mapping[str, Names]:
     """The images that a user means, by their ids. Raises SwarmError."""
-    images: dict[str, dict[str, Reference]] = {}
+    images: dict[str, dict[str, ImageReference]] = {}
     for text in texts:
         for record, names in _meant(layers, text, parse):
             images.setdefault(record.id, {}).update(names)
@@ -36,19 +36,19 @@ def archive_of(layers: Layers, images: Mapping[str, Names]) -> AsyncGenerator[by
 def _meant(layers: Layers, text: str, parse: lookup.Parse) -> list[tuple[ImageRecord, Names]]:
     """A repository without a tag stands for all of its tags. An image that is named by its id or digest gets no name."""
     if not image_id(text) and not (written := parse_image_reference(text)).tag and not written.digest:
-        prefix = f"{parse(text).name}:"
+        repository = repository_of(parse(text).name)
         tagged = sorted((name, record.id, record) for record in layers.records() for name in record.visible_names)
         found: list[tuple[ImageRecord, Names]] = [
-            (record, {f"{text}:{name.removeprefix(prefix)}": parse(name)})
+            (record, {f"{text}:{split_reference(name).tag}": parse(name)})
             for name, _, record in tagged
-            if name.startswith(prefix) and "@" not in name
+            if repository_of(name) == repository and split_reference(name).tag
         ]
         if found:
             return found
     record, wanted = lookup.by_id_or_name(layers, text, parse)
     if wanted is None or wanted.digest:
         return [(record, {})]
-    return [(record, {f"{text.removesuffix(f':{wanted.tag}')}:{wanted.tag}": wanted})]
+    return [(record, {split_reference(text).tagged: wanted})]
 
 
 def _parts(layers: Layers, images: Mapping[str, Names]) -> Iterator[bytes]:
@@ -85,7 +85,7 @@ def _parts(layers: Layers, images: Mapping[str, Names]) -> Iterator[bytes]:
     yield tar.END
 
 
-def _annotations(name: Reference) -> dict[str, str]:
+def _annotations(name: ImageReference) -> dict[str, str]:
     return {"io.containerd.image.name": name.tagged, "org.opencontainers.image.ref.name": name.tag}
 
 

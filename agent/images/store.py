@@ -26,6 +26,7 @@ from swarm.basics.errors import (
 )
 from swarm.concurrency.cancellation import run_shielded
 from swarm.identity.peers import TlsFiles
+from swarm.specs.images.references import ImageReference
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec
 
@@ -49,7 +50,6 @@ from agent.images.outgoing import Outgoing
 from agent.images.peers.peers import ImageOrigin, Peers
 from agent.images.peers.progress import OnProgress, with_progress
 from agent.images.pulls import OnStall, Pulls
-from agent.images.reference import Reference
 from agent.images.registry.credentials import OwnLogins, auth_of, no_logins
 from agent.images.registry.sources import restricts_images
 from agent.images.registry_access import RegistryAccess
@@ -164,7 +164,7 @@ class BuildahImages:
                     self.storage, ImageParts(configuration((await self.storage.open())[0], image.id)), [wanted]
                 )
 
-    async def _get_outside(self, wanted: Reference, auth: str, on_stall: OnStall, *, team: str) -> None:
+    async def _get_outside(self, wanted: ImageReference, auth: str, on_stall: OnStall, *, team: str) -> None:
         """Gets an image of a registry, from there or from peers.
 
         Peers help only with a digest, because only managers decide what a tag means."""
@@ -177,12 +177,12 @@ class BuildahImages:
             async with self.teams.getting(wanted, auth, team) if team else nullcontext():
                 await self.peers.obtain(wanted, origin, on_stall)
 
-    async def _pull(self, wanted: Reference, auth: str, on_stall: OnStall, *, team: str) -> None:
+    async def _pull(self, wanted: ImageReference, auth: str, on_stall: OnStall, *, team: str) -> None:
         async for step in self._puller.steps(wanted, auth, team=team):
             if step.problem is not None:
                 on_stall(step.problem)
 
-    async def _allows_peers(self, wanted: Reference, auth: str) -> bool:
+    async def _allows_peers(self, wanted: ImageReference, auth: str) -> bool:
         """Whether this node may take the image from peers.
 
         It may not if this host blocks the registry, or if that refuses the credentials with which this node would pull."""
@@ -489,7 +489,7 @@ def _note_use_by_service(layers: Layers, record: ImageRecord) -> None:
         layers.mark_deployed(record.id, (), by_deployment=True)
 
 
-def _damage_notice(wanted: Reference, layers: Layers, before: Collection[ImageRecord]) -> str:
+def _damage_notice(wanted: ImageReference, layers: Layers, before: Collection[ImageRecord]) -> str:
     """Names the other tags that went with the damaged layers, because the pull does not bring them back."""
     names = {name for record in before if layers.by_id(record.id) is None for name in record.visible_names}
     lost = ", ".join(sorted(name for name in names - {wanted.pullable} if "@" not in name))

@@ -17,11 +17,11 @@ from functools import partial
 from swarm.basics.errors import DeadlineExceeded, SwarmError
 from swarm.concurrency.retry import Backoff, retry
 from swarm.images.documents import CONFIG, LAYER, MANIFEST, descriptor, digest_of
+from swarm.specs.images.references import ImageReference
 
 from agent.host.disk import make_room, scratch
 from agent.images.interface import PushResult
 from agent.images.messages import skipped_blob
-from agent.images.reference import Reference
 from agent.images.registry.blobs import BlobFile
 from agent.images.registry.client import Client
 from agent.images.registry.manifests import layer_digests
@@ -44,7 +44,7 @@ class ImageUpload:
     storage: Storage
     layers: Layers
     image_id: str
-    wanted: Reference
+    wanted: ImageReference
     client: Client
 
     async def run(self) -> AsyncGenerator[str]:

@@ -14,6 +14,7 @@ from functools import partial
 from swarm.concurrency.cancellation import cancel_and_wait, run_shielded
 from swarm.concurrency.pulse import Pulse
 from swarm.host import durable
+from swarm.specs.images.references import split_reference
 from swarm.specs.storage.volumes import driver_name
 from swarm.v1.dispatcher_pb2 import SessionSettings
 from swarm.v1.plugins_pb2 import Plugin
@@ -110,5 +111,5 @@ class PluginKeeper:
 
 def _container_id(name: str) -> str:
     """The id of a plugin's container. It is short, because it is part of a socket's path."""
-    word = re.findall("[a-z0-9]+", name.rpartition(":")[0])[-1]
+    word = re.findall("[a-z0-9]+", split_reference(name).name)[-1]
     return f"{PLUGIN_PREFIX}{word[:10]}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"

@@ -9,7 +9,7 @@ from pathlib import Path
 from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.builds.limits import MAX_CONTEXT_BYTES
 from swarm.rpc.streams import first_of
-from swarm.specs.images.registries import registry_of
+from swarm.specs.images.references import registry_of
 from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput, BuildResult, StepProgress
 from swarm.v1.node_pb2 import ImageProgress
 

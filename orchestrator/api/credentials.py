@@ -10,7 +10,7 @@ import base64
 
 import grpc
 from swarm.basics.errors import FailedPrecondition, PermissionDenied, from_rpc
-from swarm.specs.images.registries import registry_name
+from swarm.specs.images.registries import find_login
 from swarm.v1 import types_pb2
 from swarm.v1.node_pb2_grpc import ImagesStub
 
@@ -25,8 +25,7 @@ def login_for(snapshot: Snapshot, registry: str) -> types_pb2.LoginSpec | None:
     """The swarm's login for a registry, with its password. None if there is none.
 
     `registry` is HOST[:PORT] as image names have it, or the URL of the registry. Never send the login to another one."""
-    found = snapshot.table(kinds.LOGIN).by_name(registry_name(registry))
-    return None if found is None else found.spec
+    return find_login((login.spec for login in snapshot.table(kinds.LOGIN)), registry)
 
 
 async def ask_registry(login: types_pb2.LoginSpec, agent: grpc.aio.Channel) -> None:
@@ -55,5 +54,5 @@ def own_auth(snapshot: Snapshot, service_id: str, login: types_pb2.LoginSpec, re
     `login` came with the request. The swarm's login is sent too, because the agent may not have it yet."""
     stored = snapshot.get(kinds.SERVICE_LOGINS, service_id)
     candidates = [login, *(stored.logins if stored is not None else ())]
-    found = next((each for each in candidates if each.name == registry), None) or login_for(snapshot, registry)
+    found = find_login(candidates, registry) or login_for(snapshot, registry)
     return "" if found is None else base64.b64encode(f"{found.username}:{found.password}".encode()).decode()

@@ -19,6 +19,7 @@ from swarm.images.rights import check_image
 from swarm.rpc.large import off_loop_if_large
 from swarm.rpc.servers import current_peer
 from swarm.specs.https.routes import take_labels
+from swarm.specs.images.references import split_reference
 from swarm.specs.teams.ownership import default_network_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1.image_catalog_pb2 import PublishImageRequest, UnpublishImageRequest
@@ -166,7 +167,7 @@ class _Request:
                 self.name(each.kind[:80], each.name)
 
     def check_images(self, request: control.CheckImagesRequest) -> None:
-        digests = {image.partition("@")[2] for image in request.images} - {""}
+        digests = {split_reference(image).digest for image in request.images} - {""}
         rights = image_rights(self._snapshot, team_specs(self._snapshot, self._teams), digests)
         for image in request.images:
             check_image(rights, image)

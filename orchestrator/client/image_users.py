@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
 
 from swarm.specs.containers.task_parts import image_users
+from swarm.specs.images.references import split_reference
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import TASK_STATE_RUNNING
 
@@ -66,4 +67,4 @@ def read_image_users(managers: Caller[ControlStub]) -> ImageUsers:
 
 
 def _comparable(image: str) -> str:
-    return image.partition("@")[0].removeprefix("docker.io/").removeprefix("library/").removesuffix(":latest")
+    return split_reference(image).normalized().tagged

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from swarm.basics.errors import FailedPrecondition
 from swarm.http.messages import MultiMap
+from swarm.specs.images.references import split_reference
 from swarm.v1.builds_pb2 import StepProgress
 
 from orchestrator.docker.images import failure, line_of
@@ -78,4 +79,4 @@ def success(image_id: str, tags: Sequence[str]) -> Iterator[bytes]:
     yield line_of({"aux": {"ID": image_id}})
     yield line_of({"stream": f"Successfully built {short}\n"})
     for tag in tags:
-        yield line_of({"stream": f"Successfully tagged {tag if ':' in tag.rpartition('/')[2] else f'{tag}:latest'}\n"})
+        yield line_of({"stream": f"Successfully tagged {split_reference(tag).tagged}\n"})

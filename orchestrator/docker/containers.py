@@ -18,6 +18,7 @@ from swarm.basics.errors import InvalidArgument, NoSuchContainer
 from swarm.basics.ids import container_id
 from swarm.basics.names import MASKED_PATHS, READ_ONLY_PATHS, split_link
 from swarm.rules.filters import Filters, check_words, has_name, is_true, matches
+from swarm.specs.images.references import split_reference
 from swarm.specs.networking.ports import exposed_ports, ports_of
 from swarm.specs.syntax.wording import enum_word
 from swarm.v1 import containers_pb2 as containers
@@ -31,7 +32,6 @@ from orchestrator.docker.container_spec import (
     endpoint_options,
     sent_document,
 )
-from orchestrator.docker.images import as_typed
 from orchestrator.docker.loose import Loose
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker.times import human_duration, moment, when
@@ -163,13 +163,8 @@ def port_address(host_ip: str) -> str:
 
 def is_image(wanted: str, image: str) -> bool:
     """Whether two references name the same image. Without a tag or a digest, the tag is `latest`."""
-
-    def spellings(reference: str) -> set[str]:
-        name, _, digest = as_typed(reference).partition("@")
-        repository, tag = name.rsplit(":", 1) if ":" in name.rpartition("/")[2] else (name, "" if digest else "latest")
-        return {f"{repository}{mark}{part}" for mark, part in ((":", tag), ("@", digest)) if part}
-
-    return spellings(wanted) <= spellings(image)
+    asked, own = split_reference(wanted).normalized(), split_reference(image).normalized()
+    return asked.name == own.name and asked.tag in ("", own.tag) and asked.digest in ("", own.digest)
 
 
 def _exposed(each: containers.LocalContainer) -> set[tuple[int, str]]:

@@ -4,7 +4,8 @@ import base64
 from typing import Any
 
 from swarm.host.docker_logins import decoded
-from swarm.specs.images.registries import registry_name, registry_of
+from swarm.specs.images.references import registry_of
+from swarm.specs.images.registries import registry_name
 from swarm.v1.types_pb2 import LoginSpec
 
 from orchestrator.docker.loose import parse

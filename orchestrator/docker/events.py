@@ -1,8 +1,7 @@
 """A node's events in Docker's JSON. Pure."""
 
-import re
-
 from swarm.rules.filters import Filters, matches
+from swarm.specs.images.references import split_reference
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker.images import as_typed
@@ -56,7 +55,5 @@ def is_wanted(event: containers.LocalEvent, filters: Filters) -> bool:
 
 def _names_image(word: str, image: str) -> bool:
     """Whether `word` is the reference `image`, which it may shorten by the digest, or by the digest and the tag."""
-    whole = as_typed(image)
-    tagged = whole.partition("@")[0]
-    repository = re.sub(":[^/]*$", "", tagged)  # a colon before a slash belongs to the registry's port
-    return bool(image) and as_typed(word) in (whole, tagged, repository)
+    whole = split_reference(as_typed(image))
+    return bool(image) and as_typed(word) in (str(whole), whole.without_digest, whole.name)

@@ -8,10 +8,13 @@ import json
 import math
 import re
 from collections.abc import Iterable
+from dataclasses import replace
 from datetime import datetime
 
 from swarm.basics.errors import NotFound
 from swarm.rules.filters import Filters, has_reference, is_true, matches
+from swarm.specs.images.references import split_reference
+from swarm.specs.images.registries import PUBLIC_INDEX, PUBLIC_REGISTRY
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
@@ -19,7 +22,6 @@ from orchestrator.docker.loose import Loose
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker.times import NEVER, moment, when
 
-PUBLIC = "docker.io/"
 FILTERS = ("dangling", "label", "label!", "reference", "before", "since", "until")
 NO_NAME = "<none>:<none>"
 EMPTY_CONFIG = {  # `inspect` has these fields even if the image leaves them out
@@ -31,14 +33,14 @@ EMPTY_CONFIG = {  # `inspect` has these fields even if the image leaves them out
 
 def short_name(name: str, default_registry: str) -> str:
     """An image's name as a user writes it: `alpine:latest`."""
-    if default_registry:
-        return name.removeprefix(f"{default_registry}/")
-    return name.removeprefix(PUBLIC).removeprefix("library/") if name.startswith(PUBLIC) else name
+    return str(split_reference(name).shortened(default_registry))
 
 
 def as_typed(name: str) -> str:
     """Removes Docker Hub's name, which clients add even if another registry is the default."""
-    return short_name(name.removeprefix("index."), "")
+    reference = split_reference(name)
+    is_added = reference.registry in (PUBLIC_REGISTRY, PUBLIC_INDEX)
+    return str(replace(reference, registry="", path=reference.short_path)) if is_added else name
 
 
 def tagged(name: str, tag: str) -> str:
@@ -54,7 +56,7 @@ def names_of(image: node.ImageInfo, default_registry: str) -> tuple[list[str], l
     tags = [name for name in names if "@" not in name]
     digests = {name for name in names if "@" in name}
     if image.digest:
-        digests |= {f"{tag.rpartition(':')[0]}@{image.digest}" for tag in tags}
+        digests |= {f"{split_reference(tag).name}@{image.digest}" for tag in tags}
     return tags, sorted(digests)
 
 
@@ -180,7 +182,7 @@ def chosen(
 
 def _references(image: node.ImageInfo, default_registry: str) -> set[str]:
     tags, digests = names_of(image, default_registry)
-    return {*tags, *digests, *(tag.rpartition(":")[0] for tag in tags)}
+    return {*tags, *digests, *(split_reference(tag).name for tag in tags)}
 
 
 # ----------------------------------------------------------------------------------------------------------- progress

@@ -13,6 +13,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.specs.containers.secret_variables import bind_secrets
 from swarm.specs.effective import effective_spec
 from swarm.specs.https.routes import route_labels, take_labels
+from swarm.specs.images.references import pin_to_digest, split_reference
 from swarm.specs.scheduling.constraints import check_key
 from swarm.specs.scheduling.modes import mode_name
 from swarm.v1 import types_pb2 as types
@@ -43,8 +44,7 @@ def shown_spec(spec: types.ServiceSpec) -> Json:
     image = container.image
     if container.image_digest and "@" not in image:
         # Docker's command line adds the tag and the platforms. Other clients add neither, and compare what they sent.
-        tag = "" if spec.hides_platforms or ":" in image.rpartition("/")[2] else ":latest"
-        image = f"{image}{tag}@{container.image_digest}"
+        image = pin_to_digest(image if spec.hides_platforms else split_reference(image).tagged, container.image_digest)
     found["TaskTemplate"]["ContainerSpec"]["Image"] = image
     if "RestartPolicy" in found["TaskTemplate"]:
         found["TaskTemplate"]["RestartPolicy"].setdefault("MaxAttempts", 0)
@@ -109,9 +109,9 @@ def read_spec(document: Loose) -> types.ServiceSpec:
         else:
             refuse_unknown({path: value})
     with parsing(f"{CONTAINER_SPEC}.Image"):
-        image, _, digest = (taken(rest, f"{CONTAINER_SPEC}.Image") or "").partition("@")
-        spec.task.container.image = image if not digest or ":" in image.rpartition("/")[2] else f"{image}@{digest}"
-        spec.task.container.image_digest = digest
+        image = split_reference(text := taken(rest, f"{CONTAINER_SPEC}.Image") or "")
+        spec.task.container.image = image.without_digest if image.tag else text
+        spec.task.container.image_digest = image.digest
     with parsing("Mode"):
         _read_mode(spec, taken(rest, "Mode") or Loose(Replicated=Loose()))
     with parsing("Networks"):  # its place in older API versions

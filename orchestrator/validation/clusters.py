@@ -8,7 +8,7 @@ from swarm.rules.feature_levels import CLEANUP_LABEL, cleanup_begins_at
 from swarm.specs.https.console import check_console_route
 from swarm.specs.https.proxies import check_proxy_spec
 from swarm.specs.https.routes import check_route
-from swarm.specs.images.references import parse_image_reference
+from swarm.specs.images.references import is_registry
 from swarm.specs.networking.firewall import MAX_SOURCES, parse_source
 from swarm.specs.syntax.checks import check_count, check_duration, check_labels, check_name, check_range, refuse
 from swarm.v1 import types_pb2
@@ -71,8 +71,7 @@ def _check_registry(registry: str) -> None:
         raise refuse(
             "default_registry", f"nodes cannot pull from an IPv6 address like {registry!r}; give it a host name"
         )
-    # A valid registry is one that the parser recognises in front of an image's path.
-    if "/" in registry or parse_image_reference(f"{registry}/image").domain != registry:
+    if not is_registry(registry):
         raise refuse("default_registry", f"{registry!r} is not a registry as HOST.DOMAIN or HOST:PORT")
 
 

@@ -6,17 +6,12 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from swarm.basics.errors import ResourceExhausted
-from swarm.specs.images.trust import covered_prefix
 from swarm.specs.syntax.checks import check_text, refuse
 from swarm.v1.trust_pb2 import TrustRuleSpec
 
 # All rules together must fit into one message to a node.
 MAX_RULES, MAX_RULE_BYTES = 50, 24 << 10
 MAX_TEXT = 512  # characters
-
-
-def check_rule_name(name: str) -> None:
-    covered_prefix(name)
 
 
 def check_rule(spec: TrustRuleSpec) -> None:  # noqa: C901

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from swarm.specs.images.references import split_reference
 from swarm.v1 import stacks_pb2 as stacks
 
 from orchestrator.stacks.states import has_served
@@ -29,7 +30,9 @@ def images_of(release: stacks.Release, releases: Sequence[stacks.Release] = (), 
     """The images that are new since the earlier `releases`. With `whole`: all, with their whole digests."""
     before = (predecessor(release, releases) or stacks.Release()).images
     return ", ".join(
-        "@".join(filter(None, (image.name.partition("@")[0], words.short_hash(image.digest, whole=whole))))
+        "@".join(
+            filter(None, (split_reference(image.name).without_digest, words.short_hash(image.digest, whole=whole)))
+        )
         for image in release.images
         if whole or image not in before
     )

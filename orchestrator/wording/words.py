@@ -4,6 +4,7 @@ import re
 import textwrap
 from functools import lru_cache
 
+from swarm.specs.images.references import split_reference
 from swarm.specs.syntax.wording import cpus, duration, enum_word, memory
 from swarm.text.escaping import visible
 
@@ -65,7 +66,7 @@ def short_id(identity: str, whole: bool = False) -> str:
 
 def short_image(name: str) -> str:
     """An image's name without registry and digest: `registry.example:5000/team/web:1@sha256:…` is `web:1`."""
-    return name.partition("@")[0].rpartition("/")[2]
+    return split_reference(name).without_digest.rpartition("/")[2]
 
 
 def with_short_digests(text: str) -> str:

@@ -6,7 +6,8 @@ from difflib import get_close_matches
 from typing import Any, Protocol
 
 from swarm.basics.errors import FailedPrecondition, NotFound, SwarmError, kind_named
-from swarm.specs.images.registries import registry_name
+from swarm.specs.images.references import ImageReference, pin_to_digest, split_reference
+from swarm.specs.images.registries import PUBLIC_REGISTRY, registry_name
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.images.build import platforms
@@ -15,7 +16,7 @@ from agent.images.build.graph import BaseImage
 from agent.images.build.keys import digest_of
 from agent.images.build.progress import BuildReporter, StepReport
 from agent.images.build.snapshots import BuildSnapshot
-from agent.images.reference import PUBLIC_REGISTRY, Reference, image_id
+from agent.images.reference import image_id
 from agent.images.registry.credentials import auth_of
 from agent.images.storage import lookup
 from agent.images.storage.directory import Storage
@@ -122,8 +123,8 @@ class BaseImages:
         written = image.reference  # only a name without a registry can mean one of the swarm's own images
         try:
             if not platforms.matches(image.platform, platforms.fields_of(platforms.native())):
-                wanted = Reference(name.registry, name.path, "", await self._variant(written, image.platform, auth))
-                written = f"{written.partition('@')[0]}@{wanted.digest}"
+                digest = await self._variant(written, image.platform, auth)
+                wanted, written = ImageReference(name.registry, name.path, "", digest), pin_to_digest(written, digest)
             async for line in self._store.pull(written, auth, team=self._team):
                 await report.status(line)
         except SwarmError as error:
@@ -149,7 +150,7 @@ def _named(login: LoginSpec, registry: str) -> LoginSpec:
     return LoginSpec(name=registry_name(registry), username=login.username, password=login.password)
 
 
-def _advice(layers: Layers, image: BaseImage, name: Reference, stages: Collection[str], error: SwarmError) -> str:
+def _advice(layers: Layers, image: BaseImage, name: ImageReference, stages: Collection[str], error: SwarmError) -> str:
     stored = lookup.by_reference(layers, name)
     if stored is not None and not platforms.matches(image.platform, document := layers.document(stored.id)):
         return f"; the image on this node is for {platforms.platform_of(document)}, not for {image.platform}"
@@ -170,7 +171,7 @@ def similar_name(written: str, registry: str, stages: Collection[str], images: C
         meant = similar_name(written.removeprefix(start), registry, (), rests)
         return meant and start + meant
     tags = [name.removeprefix(f"{registry}/").removeprefix("library/") for name in tags]
-    if ":" not in written.rpartition("/")[2]:
+    if not split_reference(written).tag:
         tags = [*stages, *(name.removesuffix(":latest") for name in tags)]
     other_tags = [name for name in tags if name.startswith(f"{written}:")]
     return next((name for name in (*get_close_matches(written, tags, 2, 0.75), *other_tags) if name != written), "")

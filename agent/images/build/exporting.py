@@ -7,6 +7,7 @@ from contextlib import aclosing
 
 from swarm.concurrency.task_groups import first_failure
 from swarm.host import durable
+from swarm.specs.images.references import ImageReference
 from swarm.v1.builds_pb2 import BuildOutput, BuildResult
 
 from agent.images.build.cache import BuildCache
@@ -15,7 +16,6 @@ from agent.images.build.graph import Plan
 from agent.images.build.layers import pack_layer
 from agent.images.build.progress import BuildReporter
 from agent.images.build.snapshots import BuildSnapshot, BuildWorkspace
-from agent.images.reference import Reference
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import ImageParts, add_image
 from agent.images.storage.rootfs import archive_of
@@ -26,7 +26,7 @@ _EARLY_SYNC_DELAY = 0.3  # seconds
 async def export_image(
     plan: Plan,
     result: BuildSnapshot,
-    names: Sequence[Reference],
+    names: Sequence[ImageReference],
     *,
     storage: Storage,
     cache: BuildCache,

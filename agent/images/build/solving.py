@@ -11,6 +11,7 @@ from swarm.builds.dockerfile import parsing
 from swarm.builds.dockerfile.instruction import Location
 from swarm.concurrency.task_groups import first_failure
 from swarm.images.rights import check_image
+from swarm.specs.images.references import ImageReference
 from swarm.v1.builds_pb2 import BuildOptions, BuildResult
 
 from agent.images.build import graph, platforms
@@ -30,7 +31,6 @@ from agent.images.build.run.runner import Runner
 from agent.images.build.run.settings import step_settings
 from agent.images.build.snapshots import BuildSnapshot, BuildWorkspace
 from agent.images.build.sources import OF_CLIENT, BuildSources, named_trees
-from agent.images.reference import Reference
 
 _MAX_PULLS = 4  # of one build at the same time
 
@@ -130,7 +130,7 @@ class Solver:
             await export_files(result, workspace, progress)
         return BuildResult()
 
-    def _names(self, options: BuildOptions) -> list[Reference]:
+    def _names(self, options: BuildOptions) -> list[ImageReference]:
         if options.output not in BuildOptions.Output.values():
             raise InvalidArgument("this node does not know the requested output of the build; upgrade it")
         names = [self.store.storage.reference(tag) for tag in options.tags]

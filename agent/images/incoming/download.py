@@ -22,12 +22,12 @@ from swarm.concurrency.retry import Backoff, retry
 from swarm.concurrency.task_groups import first_failure
 from swarm.images.compression import DAMAGED, GZIP, XZ
 from swarm.images.documents import digest_of
+from swarm.specs.images.references import ImageReference
 
 from agent.host.disk import disk_error, remove_tree, scratch, within_room
 from agent.images.messages import NoVariant, UnknownFormat, skipped_blob, unusable
 from agent.images.peers.documents import MAX_DEPTH, Chain, follow
 from agent.images.pulls import ANSWERED, PullStep
-from agent.images.reference import Reference
 from agent.images.registry.blobs import BlobFile
 from agent.images.registry.client import Client
 from agent.images.registry.manifests import SHA256, config_digest, layer_digests, require_known_format
@@ -54,7 +54,7 @@ class ImageDownload:
     """One pull. `client` talks to the repository of `wanted`. All pulls share the limit of `processes`."""
 
     storage: Storage
-    wanted: Reference
+    wanted: ImageReference
     client: Client
     for_team: bool
     processes: asyncio.Semaphore

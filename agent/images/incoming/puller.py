@@ -18,13 +18,13 @@ from swarm.basics.errors import DeadlineExceeded, PermissionDenied
 from swarm.concurrency.retry import Backoff, retry
 from swarm.images.documents import digest_of
 from swarm.specs.images.platforms import also_runs
+from swarm.specs.images.references import ImageReference
 
 from agent.host.disk import scratch
 from agent.images.messages import NoVariant, UnknownFormat
 from agent.images.peers.documents import leads_to
 from agent.images.peers.progress import with_progress
 from agent.images.pulls import ANSWERED, PullStep, steps_of, unreachable, uses_proxy_or_mirror, watched
-from agent.images.reference import Reference
 from agent.images.registry.sources import restricts_images
 from agent.images.registry_access import RegistryAccess
 from agent.images.storage.buildah import PULL_TIMEOUT, RETRY_OPTIONS
@@ -44,7 +44,7 @@ class Puller:
         self._storage, self._buildah, self._access, self._teams = storage, storage.buildah, access, teams
         self._processes = asyncio.Semaphore(os.process_cpu_count() or 1)
 
-    async def is_current(self, wanted: Reference, auth: str) -> bool:
+    async def is_current(self, wanted: ImageReference, auth: str) -> bool:
         """Whether the registry has just confirmed the image that has this name here. Only a pull applies a policy."""
         layers, _ = await self._storage.open()
         if layers.by_name(wanted.pullable) is None or self._access.needs_buildah():
@@ -55,7 +55,7 @@ class Puller:
             digest, record.id, documents(layers, record).values(), os.uname().machine
         )
 
-    def steps(self, wanted: Reference, auth: str, *, team: str) -> AsyncGenerator[PullStep]:
+    def steps(self, wanted: ImageReference, auth: str, *, team: str) -> AsyncGenerator[PullStep]:
         """Pulls an image, and yields its progress. If the registry refuses the login, it tries the host's."""
 
         async def pull(on_step: OnStep) -> None:
@@ -68,7 +68,7 @@ class Puller:
 
         return watched(with_progress(pull), wanted, partial(self._unreachable, wanted))
 
-    async def _pull(self, wanted: Reference, auth: str, team: str, on_step: OnStep) -> None:
+    async def _pull(self, wanted: ImageReference, auth: str, team: str, on_step: OnStep) -> None:
         if team:
             try:
                 async with asyncio.timeout(PULL_TIMEOUT):
@@ -85,7 +85,7 @@ class Puller:
                 raise
             return await self._with_buildah(wanted, auth, ["--arch", architecture], on_step)
 
-    async def _with_client(self, wanted: Reference, auth: str, team: str, on_step: OnStep) -> None:
+    async def _with_client(self, wanted: ImageReference, auth: str, team: str, on_step: OnStep) -> None:
         from agent.images.incoming.download import ImageDownload  # loads tarfile and zstd
 
         on_step(PullStep(f"Trying to pull {wanted.pullable}..."))
@@ -104,7 +104,7 @@ class Puller:
                 await self._apply_policy(wanted.with_digest(digest_of(manifest)), auth)
             await ImageDownload(self._storage, wanted, client, bool(team), self._processes, on_step).run(manifest)
 
-    async def _apply_policy(self, pinned: Reference, auth: str) -> None:
+    async def _apply_policy(self, pinned: ImageReference, auth: str) -> None:
         """Raises if the host's policy.json refuses the image.
 
         Only a pull by buildah applies that file, so it pulls into an empty store, which is thrown away."""
@@ -117,7 +117,7 @@ class Puller:
                 words = ["pull", *buildah.registry_options(pinned), *credentials, pinned.pullable]
                 await buildah.with_store(directory).run(layers.driver, words, f"image {pinned}", timeout=PULL_TIMEOUT)
 
-    async def _with_buildah(self, wanted: Reference, auth: str, options: list[str], on_step: OnStep) -> None:
+    async def _with_buildah(self, wanted: ImageReference, auth: str, options: list[str], on_step: OnStep) -> None:
         with self._buildah.auth_file(await self._storage.logins.file(wanted.registry, auth)) as credentials:
             words = ["pull", "--policy", "always", *RETRY_OPTIONS, *self._buildah.policy_options(), *options]
             words += [*self._buildah.registry_options(wanted), *credentials, wanted.pullable]
@@ -127,7 +127,7 @@ class Puller:
                     on_step(step)
         await self._storage.sync()
 
-    async def _unreachable(self, wanted: Reference) -> str:
+    async def _unreachable(self, wanted: ImageReference) -> str:
         if uses_proxy_or_mirror(wanted, self._buildah.host_registries()):
             return ""
         return await unreachable(wanted.registry)

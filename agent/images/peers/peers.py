@@ -13,7 +13,7 @@ from swarm.basics.errors import ManagerDemoted, PermissionDenied, SwarmError, Un
 from swarm.concurrency.cancellation import cancel_and_wait, run_shielded
 from swarm.identity.peers import TlsFiles
 from swarm.rpc.channels import open_channel
-from swarm.specs.images.references import swarm_name
+from swarm.specs.images.references import ImageReference, swarm_name
 from swarm.v1.image_peers_pb2 import ImageAdvice, ImagePeer, LocateImageRequest, OwnImage, ResolveImageNameResponse
 
 from agent.images.messages import NoVariant
@@ -22,7 +22,6 @@ from agent.images.peers.documents import follow
 from agent.images.peers.progress import FetchProgress, OnProgress
 from agent.images.peers.tracker import TrackerClient
 from agent.images.pulls import OnStall
-from agent.images.reference import Reference
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import ImageParts, add_image
 from agent.images.storage.layer_archives import configuration
@@ -51,7 +50,7 @@ class Peers:
         self.sources = Counter[str]()
         self._tracker: TrackerClient | None = None
         self._reports: set[asyncio.Task[None]] = set()
-        self._watchers: list[tuple[Reference, OnProgress]] = []
+        self._watchers: list[tuple[ImageReference, OnProgress]] = []
 
     @contextlib.asynccontextmanager
     async def in_swarm(self, manager: Callable[[], str]) -> AsyncIterator[None]:
@@ -87,7 +86,7 @@ class Peers:
             return None
         return found if found.digest else None
 
-    async def obtain(self, wanted: Reference, origin: ImageOrigin | None, on_stall: OnStall) -> None:
+    async def obtain(self, wanted: ImageReference, origin: ImageOrigin | None, on_stall: OnStall) -> None:
         """Stores an image under its name with the digest. Without an `origin`, it is one of the swarm's own."""
         await self.storage.intact_layers()
         async with self.storage.prune_lock.shared(), contextlib.AsyncExitStack() as stack:
@@ -102,7 +101,7 @@ class Peers:
         self.sources[source] += 1
 
     @contextlib.contextmanager
-    def watching(self, wanted: Reference, on_progress: OnProgress) -> Iterator[None]:
+    def watching(self, wanted: ImageReference, on_progress: OnProgress) -> Iterator[None]:
         """Passes on the progress of the image's transfer, whoever has started it."""
         self._watchers.append((wanted, on_progress))
         try:
@@ -110,7 +109,7 @@ class Peers:
         finally:
             self._watchers.remove((wanted, on_progress))
 
-    def emit_progress(self, wanted: Reference, text: str) -> None:
+    def emit_progress(self, wanted: ImageReference, text: str) -> None:
         for watched, on_progress in self._watchers:
             if watched.pullable == wanted.pullable:
                 on_progress(text)
@@ -131,7 +130,7 @@ class _Sources:
     """See `acquisition.AcquisitionSources`. The directory of the download is in use as long as `stack`."""
 
     def __init__(
-        self, peers: Peers, wanted: Reference, origin: ImageOrigin | None, stack: contextlib.AsyncExitStack
+        self, peers: Peers, wanted: ImageReference, origin: ImageOrigin | None, stack: contextlib.AsyncExitStack
     ) -> None:
         self._peers, self._storage, self._wanted, self._origin, self._stack = (
             peers,

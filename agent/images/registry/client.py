@@ -24,10 +24,11 @@ from swarm.host.tls import client_context
 from swarm.http import client as http
 from swarm.identity.peers import TlsFiles
 from swarm.images.documents import MANIFEST, digest_of
+from swarm.specs.images.registries import PUBLIC_HOST, PUBLIC_REGISTRY
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.images.messages import ImageNotFound, RegistryDenied, Unsupported, rate_limited, untrusted
-from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
+from agent.images.reference import is_loopback
 from agent.images.registry.blobs import BlobFile
 from agent.images.registry.challenges import Challenge, parse_challenges
 from agent.images.registry.links import Link
@@ -92,7 +93,7 @@ class Client:
         self._authorization = ""  # what the registry accepted
         self._is_marked_insecure = source.insecure
         # A registry on this host may work without TLS.
-        self._insecure = source.insecure or (tls is None and self._reference.is_loopback)
+        self._insecure = source.insecure or (tls is None and is_loopback(self._reference.registry))
 
     async def digest(self) -> str:
         head = await self._request(_Request("HEAD", self._manifest_path))
@@ -321,7 +322,7 @@ class Client:
         A registry on this host may use a token service on another. That service gets the password and must use TLS.
         """
         with contextlib.suppress(ValueError):  # an invalid URL; the request will fail
-            is_local = Reference(urllib.parse.urlsplit(url).netloc, "", "", "").is_loopback
+            is_local = is_loopback(urllib.parse.urlsplit(url).netloc)
             return self._is_marked_insecure or (self._insecure and is_local)
         return self._insecure
 

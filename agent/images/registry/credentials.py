@@ -21,7 +21,7 @@ from typing import Any
 
 from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.host.docker_logins import docker_config, encoded, login_from, one_per_registry, read_config, server_of
-from swarm.specs.images.registries import registry_name
+from swarm.specs.images.registries import find_login, registry_name
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.images.registry.sources import user_home
@@ -64,8 +64,8 @@ class Logins:
         """The swarm's credentials for a registry, or else this host's for the repository `path` in it.
 
         Raises SwarmError if a credential helper fails."""
-        name = registry_name(registry)
-        return (await self.of_swarm()).get(name) or await _host_login(name, path)
+        found = find_login((await self.of_swarm()).values(), registry)
+        return found or await _host_login(registry_name(registry), path)
 
     async def fallback(self, registry: str, auth: str, path: str = "") -> str:
         """The host's credentials as an `auth`, after the registry has refused `auth` or the swarm's. Empty if it has no
@@ -85,6 +85,8 @@ class Logins:
 
         Raises InvalidArgument if `auth` is malformed."""
         logins = dict(await self.of_swarm())
+        if registry and (login := find_login(logins.values(), registry)):
+            logins[registry_name(registry)] = login  # buildah knows no other spelling
         if auth:
             username, password = check_auth(auth)
             logins[registry_name(registry)] = LoginSpec(username=username, password=password)
@@ -102,8 +104,7 @@ async def no_logins() -> Iterable[LoginSpec]:
 
 def auth_of(logins: Iterable[LoginSpec], registry: str) -> str:
     """The credentials for a registry as base64 of `user:password`. Empty if there are none."""
-    name = registry_name(registry)
-    found = next((login for login in logins if login.name == name), None)
+    found = find_login(logins, registry)
     return "" if found is None else base64.b64encode(f"{found.username}:{found.password}".encode()).decode()
 
 

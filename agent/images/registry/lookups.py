@@ -15,10 +15,10 @@ from typing import Any
 from swarm.basics.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
 from swarm.identity.peers import TlsFiles
 from swarm.specs.images.platforms import architecture_of
+from swarm.specs.images.references import ImageReference
 from swarm.v1.types_pb2 import LoginSpec, Platform
 
 from agent.images.messages import ImageNotFound, Unsupported, login_error
-from agent.images.reference import Reference
 from agent.images.registry.blobs import BlobFile
 from agent.images.registry.client import DOWNLOAD_IDLE_TIMEOUT, Client, Documents
 from agent.images.registry.links import Links
@@ -28,7 +28,7 @@ from agent.images.signatures.finding import Signature, find_signatures
 
 MAX_CONCURRENT = 8  # requests; each may hold a body and the host's CAs in memory
 
-type FindLogin = Callable[[Reference], Awaitable[LoginSpec | None]]
+type FindLogin = Callable[[ImageReference], Awaitable[LoginSpec | None]]
 
 
 @dataclass(frozen=True)

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
-from swarm.specs.images.references import parse_image_reference
+from swarm.specs.images.references import ImageReference, parse_image_reference
 
-from agent.images.reference import Reference, parse
+from agent.images.reference import parse
 
 USER_CONFIGURATION = Path(".config/containers")
 DROP_INS = "registries.conf.d"
@@ -30,7 +30,7 @@ _OTHER_FILES = ("CONTAINERS_REGISTRIES_CONF", "REGISTRIES_CONFIG_PATH")  # varia
 class PullSource:
     """A registry or mirror that has the image."""
 
-    reference: Reference  # the image's name there
+    reference: ImageReference  # the image's name there
     insecure: bool = False  # the server may have any certificate, or none
 
 
@@ -57,7 +57,7 @@ def configuration_files(host: Path = HOST_CONFIGURATION) -> list[Path]:
     return [path for path in files if path.is_file()]
 
 
-def sources_of(wanted: Reference, texts: Iterable[str]) -> list[PullSource]:
+def sources_of(wanted: ImageReference, texts: Iterable[str]) -> list[PullSource]:
     """Returns where to look for an image: first in the mirrors, last in its own registry.
 
     `texts` are those of the configuration files. Raises FailedPrecondition if they block the registry or are malformed.
@@ -110,11 +110,11 @@ def _endpoints(registry: dict[str, Any], by_digest: bool) -> Iterator[dict[str, 
     yield registry
 
 
-def _source(wanted: Reference, endpoint: dict[str, Any], rest: str) -> PullSource:
+def _source(wanted: ImageReference, endpoint: dict[str, Any], rest: str) -> PullSource:
     location = str(endpoint.get("location", "")).rstrip("/")
     if not location:
         return PullSource(wanted, bool(endpoint.get("insecure")))
-    if not parse_image_reference(f"{location}{rest}").domain:
+    if not parse_image_reference(f"{location}{rest}").registry:
         raise InvalidArgument(f"{location!r} does not begin with the address of a registry")
     return PullSource(parse(f"{location}{rest}"), bool(endpoint.get("insecure")))
 

@@ -11,6 +11,7 @@ from google.protobuf.message import DecodeError
 from swarm.basics.errors import NotFound, SwarmError
 from swarm.concurrency.cancellation import run_shielded
 from swarm.host import durable, operations
+from swarm.specs.images.references import pin_to_digest
 from swarm.specs.images.trust import EVERY_IMAGE, enforce, is_signed, rule_for
 from swarm.v1.trust_pb2 import TrustRules, TrustRuleSpec, Verification
 
@@ -87,7 +88,7 @@ class Verifier:
         """Verifies a stored image by its own digests, because the registry's tag may mean another image."""
         worst = Verification(result=Verification.RESULT_UNSIGNED)
         for digest in digests:
-            found = await self.verify(f"{name.partition('@')[0]}@{digest}", "", rule)
+            found = await self.verify(pin_to_digest(name, digest), "", rule)
             if is_signed(found) or found.result == Verification.RESULT_UNREACHABLE:
                 return found
             if found.result == Verification.RESULT_WRONG_SIGNER or worst.result == Verification.RESULT_UNSIGNED:

@@ -26,12 +26,13 @@ from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.host.process import kill_group, missing_program, start_helper
 from swarm.identity.peers import TlsFiles
+from swarm.specs.images.references import ImageReference
 from swarm.text.decoding import decoded
 
 from agent.host import mounting
 from agent.host.disk import disk_error, make_room
 from agent.images.messages import explain, progress_of
-from agent.images.reference import Reference
+from agent.images.reference import is_loopback
 from agent.images.registry.sources import HOST_CONFIGURATION, certificates_of, configuration_files
 
 RETRY_OPTIONS = ("--retry", "2", "--retry-delay", "500ms")  # few and quick, because callers retry as well
@@ -72,11 +73,11 @@ class Buildah:
         """One that keeps all its files in `directory`."""
         return Buildah(directory / "images", directory / "run", self._tls)
 
-    def registry_options(self, reference: Reference) -> list[str]:
+    def registry_options(self, reference: ImageReference) -> list[str]:
         """Returns the TLS options for the registry of a reference."""
         if reference.registry == self.default_registry and self._tls.are_stored():
             return ["--cert-dir", str(self._certificates())]
-        return ["--tls-verify=false"] if reference.is_loopback else []
+        return ["--tls-verify=false"] if is_loopback(reference.registry) else []
 
     def _certificates(self) -> Path:
         """Returns a directory with the node's certificate under the file names that buildah expects.

@@ -12,9 +12,10 @@ from swarm.basics.errors import InvalidArgument, SwarmError
 from swarm.concurrency.cancellation import run_shielded
 from swarm.host import durable
 from swarm.identity.peers import TlsFiles
+from swarm.specs.images.references import ImageReference
 
 from agent.host import disk
-from agent.images.reference import Reference, parse
+from agent.images.reference import parse
 from agent.images.registry.credentials import Logins
 from agent.images.storage import dropping, placing
 from agent.images.storage.buildah import Buildah
@@ -69,7 +70,7 @@ class Storage:
         """Sets the default registry, which short names refer to."""
         self._default_registry = name
 
-    def reference(self, text: str) -> Reference:
+    def reference(self, text: str) -> ImageReference:
         """Expands `text` to a fully qualified reference."""
         chosen = self._default_registry
         self.buildah.default_registry = chosen if isinstance(chosen, str) else chosen()

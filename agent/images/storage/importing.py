@@ -14,9 +14,9 @@ from pathlib import Path
 from swarm.basics.errors import NotFound
 from swarm.concurrency.cancellation import run_shielded
 from swarm.images.documents import MANIFEST, blob_path, descriptor, digest_of, manifest_of
+from swarm.specs.images.references import ImageReference
 
 from agent.host.disk import check_room
-from agent.images.reference import Reference
 from agent.images.registry.sources import restricts_images
 from agent.images.storage.buildah import PULL_TIMEOUT
 from agent.images.storage.directory import Storage, disk_error
@@ -40,7 +40,7 @@ class ImageParts:
 
 
 async def add_image(
-    storage: Storage, image: ImageParts, names: Sequence[Reference] = (), documents: Sequence[bytes] = ()
+    storage: Storage, image: ImageParts, names: Sequence[ImageReference] = (), documents: Sequence[bytes] = ()
 ) -> str:
     """Returns the image's id, `sha256:…`.
 
@@ -58,7 +58,9 @@ async def add_image(
     return f"sha256:{image.id}"
 
 
-async def add_pulled_image(storage: Storage, image: ImageParts, name: Reference, manifests: Sequence[bytes]) -> None:
+async def add_pulled_image(
+    storage: Storage, image: ImageParts, name: ImageReference, manifests: Sequence[bytes]
+) -> None:
     """Like `add_image`, but leaves the same record as a pull by buildah: one name, and the digests of the `manifests`."""
     async with storage.image_lock(image.id):
         is_new = await store_image(storage, image, str(name))
@@ -110,7 +112,7 @@ async def _store(storage: Storage, image: ImageParts, subject: str) -> None:
 
 
 async def _name(
-    layers: Layers, image_id: str, names: Sequence[Reference], documents: Sequence[bytes], *, is_new: bool
+    layers: Layers, image_id: str, names: Sequence[ImageReference], documents: Sequence[bytes], *, is_new: bool
 ) -> None:
     record = layers.by_id(image_id)
     new = [name for name in names if record is None or name.pullable not in record.names]

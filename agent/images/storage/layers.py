@@ -26,8 +26,10 @@ from swarm.basics.errors import InternalError
 from swarm.concurrency.cancellation import run_shielded
 from swarm.host.paths import exists
 from swarm.images.documents import digest_of
+from swarm.specs.images.references import repository_of, split_reference
 
 from agent.images.interface import Image, ImageConfig, ImageDetails, StoredImage
+from agent.images.reference import normal_name
 from agent.images.storage import pins
 from agent.images.storage.listing import Listing
 
@@ -62,18 +64,18 @@ class ImageRecord:
 
     @property
     def repositories(self) -> set[str]:
-        """The REGISTRY/PATH of its names."""
-        return {name.partition("@")[0] if "@" in name else name.rpartition(":")[0] for name in self.visible_names}
+        """The REGISTRY/PATH of its names, in the normal form."""
+        return set(map(repository_of, self.visible_names))
 
     @property
     def all_digests(self) -> list[str]:
         """Its id, and then the digests of its indexes and manifests."""
-        named = {name.partition("@")[2] for name in self.names if "@" in name}
+        named = {split_reference(name).digest for name in self.names} - {""}
         return [f"sha256:{self.id}", *sorted(self.digests | named)]
 
     def is_of(self, repository: str) -> bool:
-        """Whether it has a name in REGISTRY/PATH."""
-        return any(name.startswith((f"{repository}:", f"{repository}@")) for name in self.visible_names)
+        """Whether it has a name in any spelling of REGISTRY/PATH."""
+        return repository_of(repository) in self.repositories
 
     def has_digest(self, digest: str) -> bool:
         """Whether the digest is that of an index, a manifest or the configuration of this image."""
@@ -228,8 +230,8 @@ class Layers:
         return found
 
     def by_name(self, name: str) -> ImageRecord | None:
-        """Finds an image by its fully qualified name with a tag or digest."""
-        return self.images.view(_by_name).get(name)
+        """Finds an image by its fully qualified name with a tag or digest, or else by another spelling of that name."""
+        return self.images.view(_by_name).get(name) or self.images.view(_by_normal_name).get(normal_name(name))
 
     def names(self) -> Collection[str]:
         return self.images.view(_by_name).keys()
@@ -296,7 +298,7 @@ class Layers:
             built_here=not record.pins and self._is_uncompressed(record.id),
             document=document,
             document_bytes=document_bytes,
-            digests=tuple(sorted({*record.digests, *(name.partition("@")[2] for name in record.pins)} - {""})),
+            digests=tuple(sorted({*record.digests, *(split_reference(name).digest for name in record.pins)} - {""})),
             layer_sizes=tuple(reversed([sizes[layer][1] for layer in chain(record.layer, sizes)])),
         )
 
@@ -408,6 +410,10 @@ def _by_name(records: Mapping[str, ImageRecord]) -> dict[str, ImageRecord]:
     return {name: record for record in reversed(list(records.values())) for name in record.names}
 
 
+def _by_normal_name(records: Mapping[str, ImageRecord]) -> dict[str, ImageRecord]:
+    return {normal_name(name): record for name, record in _by_name(records).items()}
+
+
 def _kept(records: Mapping[str, ImageRecord]) -> list[ImageRecord]:
     return [record for record in records.values() if record.names and not record.visible_names]
 
@@ -444,7 +450,7 @@ def _record(entry: dict[str, Any], pinned: tuple[str, ...]) -> ImageRecord:
     names = [name for name in entry.get("names") or () if not name.startswith(f"localhost/{NAMELESS}/")]
     return ImageRecord(
         id=str(entry["id"]),
-        digest=pinned[0].partition("@")[2] if pinned else own,
+        digest=split_reference(pinned[0]).digest if pinned else own,
         digests=frozenset(digests | ({own} if own else set())),
         names=tuple(dict.fromkeys((*names, *pinned))),
         layer=str(entry.get("layer", "")),

@@ -7,16 +7,17 @@ import re
 from collections.abc import Callable, Sequence
 
 from swarm.basics.errors import InUse, NotFound
+from swarm.specs.images.references import ImageReference, repository_of, split_reference
 
-from agent.images.reference import Reference, image_id
+from agent.images.reference import image_id, normal_name
 from agent.images.storage.layers import ID_LENGTH, ImageRecord, Layers
 
 _SHORT_ID = re.compile(r"(?:sha256:)?([0-9a-f]{3,11})")  # two digits would make `db` an id
 
-type Parse = Callable[[str], Reference]
+type Parse = Callable[[str], ImageReference]
 
 
-def by_reference(layers: Layers, wanted: Reference) -> ImageRecord | None:
+def by_reference(layers: Layers, wanted: ImageReference) -> ImageRecord | None:
     """Returns the image with this digest, or else with this name."""
     if wanted.digest:
         return layers.by_digest(wanted.digest)
@@ -37,19 +38,24 @@ def names_to_remove(layers: Layers, text: str, parse: Parse, *, force: bool) -> 
     record, wanted = by_id_or_name(layers, text, parse)
     if wanted is None:
         return record, _all_of(record.visible_names, text, force)
-    if wanted.pullable not in record.names:
+    related = [name for name in record.visible_names if repository_of(name) == repository_of(wanted.name)]
+    names = _spellings(wanted.pullable, record.names)
+    if not names:
         # The user named the image by its digest, but it is stored under other names. Choose among those of the same
         # repository.
-        names = [name for name in record.visible_names if name.startswith((f"{wanted.name}:", f"{wanted.name}@"))]
-        if not names:
+        if not related:
             raise _unknown(wanted)
-        return record, [wanted.tagged] if wanted.tagged in names else _all_of(names, text, force)
+        return record, (_spellings(wanted.tagged, related) if wanted.tag else []) or _all_of(related, text, force)
     # If only names with a digest would be left in this repository, remove them too.
-    names = [wanted.pullable]
     left = [name for name in record.visible_names if name not in names]
-    if all(name.startswith(f"{wanted.name}@") for name in left):
+    if all(name in related and split_reference(name).digest for name in left):
         names = list(record.visible_names)
     return record, names
+
+
+def _spellings(name: str, stored: Sequence[str]) -> list[str]:
+    """`name` if it is stored as it is, or else its other spellings that are stored."""
+    return [name] if name in stored else [each for each in stored if normal_name(each) == normal_name(name)]
 
 
 def _all_of(names: Sequence[str], text: str, force: bool) -> list[str]:
@@ -62,7 +68,7 @@ def _all_of(names: Sequence[str], text: str, force: bool) -> list[str]:
     return list(names)
 
 
-def by_id_or_name(layers: Layers, text: str, parse: Parse) -> tuple[ImageRecord, Reference | None]:
+def by_id_or_name(layers: Layers, text: str, parse: Parse) -> tuple[ImageRecord, ImageReference | None]:
     """Returns the image, and its parsed name if `text` is not an id. Raises NotFound."""
     record = _by_id(layers, text)
     if record is not None:
@@ -97,5 +103,5 @@ def unknown_id(text: str) -> NotFound:
     return NotFound(f"no image on this node has the id {text}; `swarmctl image ls` lists the images")
 
 
-def _unknown(wanted: Reference) -> NotFound:
+def _unknown(wanted: ImageReference) -> NotFound:
     return NotFound(f"image {wanted} is not on this node; `swarmctl image ls` lists the images")

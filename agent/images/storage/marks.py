@@ -14,6 +14,7 @@ from swarm.basics.errors import SwarmError
 from swarm.builds.limits import DEPLOY_TIMEOUT
 from swarm.concurrency.cancellation import run_shielded
 from swarm.host import durable
+from swarm.specs.images.references import repository_of
 
 from agent.host.disk import disk_error, text_or_empty
 
@@ -109,7 +110,12 @@ class PrivateRepositories:
         self._writing = asyncio.Lock()
 
     def admits(self, repository: str, team: str) -> bool:
-        return not {"", team}.isdisjoint(self._teams.get(repository, [""]))
+        return not self._marks_against(repository, team)
+
+    def _marks_against(self, repository: str, team: str) -> dict[str, list[str]]:
+        """The marks that exclude the team, for all spellings of the repository."""
+        same = (name for name in self._teams if repository_of(name) == repository_of(repository))
+        return {name: self._teams[name] for name in same if {"", team}.isdisjoint(self._teams[name])}
 
     @asynccontextmanager
     async def getting(self, repository: str, team: str, is_stored: Callable[[str], bool]) -> AsyncIterator[None]:
@@ -125,8 +131,8 @@ class PrivateRepositories:
         try:
             yield
             async with self._writing:
-                if not self.admits(repository, team):
-                    await run_shielded(self._save(self._teams | {repository: [*self._teams[repository], team]}))
+                admitted = {name: [*ids, team] for name, ids in self._marks_against(repository, team).items()}
+                await run_shielded(self._save(self._teams | admitted))
         finally:
             self._arriving -= Counter([repository])
             with suppress(SwarmError):  # a mark without an image is harmless

@@ -23,6 +23,7 @@ from swarm.host import durable
 from swarm.host.paths import exists
 from swarm.images.documents import digest_of, manifest_of
 
+from agent.images.reference import normal_name
 from agent.images.storage import lists, loans
 from agent.images.storage.layers import NAMELESS, Layers
 from agent.images.storage.listing import Entry
@@ -69,7 +70,12 @@ def add_names(layers: Layers, owners: Mapping[str, str]) -> None:
     with lists.locked(layers):
         if gone := next((id_ for id_ in owners.values() if layers.by_id(id_) is None), None):
             raise NotFound(f"the image {gone[:12]} was removed before it got its name; try again")
-        entries = _without_names(layers, owners.keys())
+        ids = {normal_name(name): id_ for name, id_ in owners.items()}
+        # Another spelling of a name must not go on to mean the earlier image.
+        outdated = {
+            name for one in layers.records() for name in one.names if ids.get(normal_name(name), one.id) != one.id
+        }
+        entries = _without_names(layers, owners.keys() | outdated)
         for name, id_ in reversed(list(owners.items())):
             entry = entries[id_] = entries.get(id_) or layers.images.entry(id_)
             entry["names"] = [name, *(entry.get("names") or ())]

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 
 from swarm.basics.clock import timestamp
+from swarm.specs.images.references import split_reference
 from swarm.v1 import system_pb2 as system
 
 from agent.images.interface import CacheRecord, StoredImage
@@ -82,7 +83,7 @@ def _add_record(usage: system.DiskUsage, record: CacheRecord) -> None:
 def short_name(image_id: str, names: Iterable[str]) -> str:
     """One of the image's names, as in `web:1` or `web:<none>`. The short id if it has no name."""
     tagged = [name for name in names if "@" not in name]
-    untagged = [f"{name.partition('@')[0]}:<none>" for name in names if "@" in name]
+    untagged = [f"{split_reference(name).name}:<none>" for name in names if "@" in name]
     return min(tagged or untagged, default=image_id.removeprefix("sha256:")[:12])
 
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 from swarm.basics.errors import InvalidArgument
 from swarm.images.rights import may_use_name
+from swarm.specs.images.references import ImageReference
 from swarm.v1.teams_pb2 import ImageRights
 
 from agent.host.disk import text_or_empty
-from agent.images.reference import Reference
 from agent.images.storage import lookup
 from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.layers import ImageRecord, Layers
@@ -19,7 +19,7 @@ class TeamAccess:
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
 
-    def find(self, layers: Layers, wanted: Reference, team: str) -> ImageRecord | None:
+    def find(self, layers: Layers, wanted: ImageReference, team: str) -> ImageRecord | None:
         """The stored image that the team gets without asking its registry. A digest counts only in its repository."""
         if not self._storage.private.admits(wanted.name, team):
             return None
@@ -28,7 +28,7 @@ class TeamAccess:
         return lookup.by_reference(layers, wanted)
 
     @asynccontextmanager
-    async def getting(self, wanted: Reference, auth: str, team: str) -> AsyncIterator[None]:
+    async def getting(self, wanted: ImageReference, auth: str, team: str) -> AsyncIterator[None]:
         """Surrounds a pull or a transfer for the team, so that its credentials serve no other."""
         layers, _ = await self._storage.open()
 

@@ -8,8 +8,7 @@ from google.protobuf.message import Message
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import NotFound, SwarmError, from_rpc
 from swarm.concurrency.cancellation import raise_if_cancelled
-from swarm.specs.images.references import parse_image_reference
-from swarm.specs.images.registries import registry_of
+from swarm.specs.images.references import parse_image_reference, pin_to_digest, registry_of, split_reference
 from swarm.specs.images.trust import enforce, is_signed
 from swarm.v1 import trust_pb2
 from swarm.v1.node_pb2_grpc import ImagesStub
@@ -20,6 +19,7 @@ from orchestrator.api.calls import Calls, Context, Decide
 from orchestrator.api.credentials import own_auth
 from orchestrator.api.images.resolving import find_own
 from orchestrator.core.images import trust
+from orchestrator.core.images.catalog import default_registry
 from orchestrator.core.images.trust import ImageUse
 from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, kinds
@@ -63,7 +63,7 @@ class TrustCalls(Calls):
                 found = await self._verify(use, rule, login)
                 if is_signed(found) or rule.warn:
                     await self._remember(use, found)
-            elif not rule.warn and (not use.in_swarm or parse_image_reference(use.image).domain):
+            elif not rule.warn and (not use.in_swarm or split_reference(use.image).registry):
                 by_tag = await self._verify(use._replace(digest=""), rule, login)  # may say why it has no digest
                 found = known if is_signed(by_tag) else by_tag
             warnings += enforce(rule, use.image, found)
@@ -112,9 +112,9 @@ class TrustCalls(Calls):
 
     async def _verify(self, use: ImageUse, rule: TrustRuleSpec, login: LoginSpec | None = None) -> Verification:
         snapshot = self.store.snapshot()
-        registry = registry_of(use.image, trust.default_registry(snapshot))
+        registry = registry_of(use.image, default_registry(snapshot))
         request = trust_pb2.VerifySignaturesRequest(
-            reference=f"{use.image.partition('@')[0]}@{use.digest}" if use.digest else use.image,
+            reference=pin_to_digest(use.image, use.digest),
             registry_auth=own_auth(snapshot, use.service_id, login or LoginSpec(), registry),
             rule=rule,
         )

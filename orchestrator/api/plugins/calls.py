@@ -8,7 +8,7 @@ import grpc
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, Unavailable, from_rpc
 from swarm.rpc.servers import current_peer
 from swarm.specs.images.plugins import privileges
-from swarm.specs.images.registries import registry_of
+from swarm.specs.images.references import parse_image_reference
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import plugins_pb2 as plugins
 from swarm.v1.node_pb2 import ImageRequest
@@ -85,7 +85,8 @@ class PluginCalls(TrustCalls):
     async def _resolve_plugin(self, image: str) -> plugins.PluginSpec:
         """Asks the registry for the digest and the configuration. Raises SwarmError."""
         snapshot = await self._read()
-        auth = own_auth(snapshot, "", LoginSpec(), registry_of(image, require_cluster(snapshot).spec.default_registry))
+        registry = parse_image_reference(image).qualified(require_cluster(snapshot).spec.default_registry).registry
+        auth = own_auth(snapshot, "", LoginSpec(), registry)
         request = ImageRequest(reference=image, registry_auth=auth, with_config=True)
         agent = ImagesStub(self.agent_channel(find_node(snapshot, self.node_id)))
         try:

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 
 from swarm.basics.errors import InUse, SwarmError
-from swarm.specs.images.registries import registry_of
+from swarm.specs.images.references import pin_to_digest, registry_of
 from swarm.specs.networking.ports import port_keys, without_ports
 from swarm.v1.node_pb2 import ResolveImageResponse
 from swarm.v1.types_pb2 import LoginSpec, ServiceSpec
@@ -17,7 +17,8 @@ from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.services.images import ask_registry
 from orchestrator.api.services.port_conflicts import check_ports_free
 from orchestrator.core.images import catalog
-from orchestrator.core.images.trust import ImageUse, default_registry, images_added_by_specs, uses_of
+from orchestrator.core.images.catalog import default_registry
+from orchestrator.core.images.trust import ImageUse, images_added_by_specs, uses_of
 from orchestrator.core.store import Snapshot
 
 type Resolve = Callable[[str, str], Awaitable[ResolveImageResponse]]  # as `Calls.resolve`
@@ -45,9 +46,8 @@ def _without_holders(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> Iterat
 async def _unavailable(snapshot: Snapshot, use: ImageUse, resolve: Resolve) -> str:
     registry = default_registry(snapshot)
     auth = own_auth(snapshot, use.service_id, LoginSpec(), registry_of(use.image, registry))
-    reference = f"{use.image.partition('@')[0]}@{use.digest}" if use.digest else use.image
     try:
-        await ask_registry(reference, lambda image: resolve(image, auth), registry)
+        await ask_registry(pin_to_digest(use.image, use.digest), lambda image: resolve(image, auth), registry)
     except SwarmError as error:
         return f"tasks start only if a node still has the image {use.image}: {error}"
     return ""

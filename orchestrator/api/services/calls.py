@@ -13,7 +13,7 @@ from swarm.rpc.large import is_large, off_loop_if_large
 from swarm.rpc.servers import current_peer
 from swarm.rules.feature_levels import check_managers
 from swarm.specs.https.routes import route_secrets, take_labels
-from swarm.specs.images.registries import registry_of
+from swarm.specs.images.references import registry_of
 from swarm.specs.networking.ports import as_entries, each_port
 from swarm.specs.services import check_service_spec
 from swarm.specs.storage.replacements import emptying_refusal

@@ -2,6 +2,7 @@
 
 from swarm.basics.errors import SwarmError
 from swarm.rpc.servers import current_peer
+from swarm.specs.images.references import pin_to_digest
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import ImageRequest, InspectImageRequest
 from swarm.v1.node_pb2_grpc import ImagesStub
@@ -31,10 +32,6 @@ async def read_config(
     return found or await _from_nodes(snapshot, container, service_id, channel)
 
 
-def _pinned(container: types.ContainerSpec) -> str:
-    return f"{container.image.partition('@')[0]}@{container.image_digest}"
-
-
 async def _from_registry(
     snapshot: Snapshot, container: types.ContainerSpec, channel: AgentChannel, node_id: str, auth: str
 ) -> str:
@@ -43,7 +40,8 @@ async def _from_registry(
     An image without a digest is skipped: the registry did not respond or must not be asked."""
     if container.image_in_swarm or not container.image_digest or node_id not in snapshot.nodes:
         return ""
-    request = ImageRequest(reference=_pinned(container), registry_auth=auth, with_config=True)
+    reference = pin_to_digest(container.image, container.image_digest)
+    request = ImageRequest(reference=reference, registry_auth=auth, with_config=True)
     responses, _ = await call_agents(
         [snapshot.nodes[node_id]], lambda node: ImagesStub(channel(node)).Resolve(request, timeout=REGISTRY_TIMEOUT)
     )
@@ -53,7 +51,7 @@ async def _from_registry(
 async def _from_nodes(
     snapshot: Snapshot, container: types.ContainerSpec, service_id: str, channel: AgentChannel
 ) -> str:
-    reference = _pinned(container) if container.image_digest else container.image
+    reference = pin_to_digest(container.image, container.image_digest)
     likely = [node.id for node in snapshot.nodes.managers()]
     likely += [task.node_id for _, tasks in snapshot.tasks.slots(service_id) for task in tasks]
     if container.image_in_swarm:

@@ -14,13 +14,13 @@ The swarm's own images come first, and no registry is asked about them.
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from swarm.basics.errors import DeadlineExceeded, NotFound, PermissionDenied, RegistrySilent, SwarmError
 from swarm.basics.names import some_of
 from swarm.specs.images.platforms import runs_on, show_platforms
-from swarm.specs.images.references import parse_image_reference
+from swarm.specs.images.references import parse_image_reference, registry_of, split_reference
 from swarm.v1.control_pb2 import CheckImagesResponse
 from swarm.v1.node_pb2 import ResolveImageResponse
 from swarm.v1.types_pb2 import ContainerSpec, Node, Platform, Service, TaskSpec
@@ -34,7 +34,6 @@ type OwnResolver = Callable[[str, str], Awaitable[ResolveImageResponse | None]]
 type Similar = Callable[[str], str]  # takes a reference, and returns a similar name of the swarm's own or ""
 
 RESOLVE_TIMEOUT = 5.0  # seconds
-PUBLIC_REGISTRY = "docker.io"
 _IF_ON_A_WORKER = (
     "; if it was built on a worker, an administrator publishes it with `swarmctl image push --node NODE {image}`"
 )
@@ -153,7 +152,8 @@ class ImageLookup:
         except NotFound as error:
             raise NotFound(f"{error}{self._advice(image)}") from error
         except SwarmError as error:
-            problem = f'image "{image}" could not be looked up in the registry {self._registry_of(image)} ({error})'
+            registry = registry_of(image, self.default_registry)
+            problem = f'image "{image}" could not be looked up in the registry {registry} ({error})'
             is_refused = isinstance(error, PermissionDenied)
             if self.needs_registry and old.digest and not (old.in_swarm or is_refused):
                 raise RegistrySilent(f"{problem}, so a newer version would be missed") from error
@@ -179,7 +179,7 @@ class ImageLookup:
         """Returns the end of the warning for an image without a digest. Raises NotFound if its name is probably wrong."""
         able = await self.hosts.able_to_run(image, refused=is_refused) if self.hosts else []
         if is_refused and not able and all(service.spec.task.container.image != image for service in self.services):
-            registry = self._registry_of(image)
+            registry = registry_of(image, self.default_registry)
             raise NotFound(
                 f'image "{image}" was not found in the registry {registry}, or is private; check its name, or log in with '
                 f"`swarmctl login {registry}`{self._advice(image)}"
@@ -191,12 +191,9 @@ class ImageLookup:
     async def _ask(self, image: str) -> ResolveImageResponse:
         return await ask_registry(image, self.resolve, self.default_registry)
 
-    def _registry_of(self, image: str) -> str:
-        return parse_image_reference(image).domain or self.default_registry or PUBLIC_REGISTRY
-
     def _advice(self, image: str, *, is_used: bool = False) -> str:
         """What to do about an image that neither the swarm nor its registry has. `is_used`: a service gets it anyway."""
-        if not self.own or parse_image_reference(image).domain:
+        if not self.own or parse_image_reference(image).registry:
             return ""
         advice = (_IF_ON_A_WORKER + _THEN_UPDATE if is_used else _IF_ON_A_WORKER).format(image=image)
         return f"{advice}; did you mean {name}?" if self.similar and (name := self.similar(image)) else advice
@@ -239,13 +236,11 @@ async def ask_registry(image: str, resolve: Resolver, default_registry: str) -> 
     except TimeoutError:
         raise DeadlineExceeded(f"no answer in {RESOLVE_TIMEOUT:g} s") from None
     except NotFound as error:
-        registry = parse_image_reference(image).domain
         where, advice = "", "push it there first, or check its name"
-        if default_registry and not registry:
-            public = f"{PUBLIC_REGISTRY}/{'' if '/' in image else 'library/'}{image}"
+        if default_registry and not (written := split_reference(image)).registry:
+            public = replace(written.qualified(), tag=written.tag)
             where = ", which this swarm uses for names without a registry"
             advice = f"push it there first, or name another registry, as in {public}"
         raise NotFound(
-            f'image "{image}" was not found in the registry {registry or default_registry or PUBLIC_REGISTRY}{where}; '
-            f"{advice}"
+            f'image "{image}" was not found in the registry {registry_of(image, default_registry)}{where}; {advice}'
         ) from error

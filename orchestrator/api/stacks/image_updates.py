@@ -16,7 +16,7 @@ from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from swarm.basics.ids import IdSource
 from swarm.concurrency.cancellation import run_shielded
 from swarm.concurrency.supervision import Supervisor
-from swarm.specs.images.registries import registry_of
+from swarm.specs.images.references import registry_of
 from swarm.v1.audit_pb2 import Actor
 from swarm.v1.control_pb2 import DeployStackRequest, UpdateServiceRequest
 from swarm.v1.sources_pb2 import FollowedImage, Source
@@ -26,7 +26,7 @@ from swarm.v1.types_pb2 import LoginSpec, Service
 from orchestrator.api.credentials import own_auth
 from orchestrator.api.stacks.calls import StackCalls
 from orchestrator.core.images import tags
-from orchestrator.core.images.trust import default_registry
+from orchestrator.core.images.catalog import default_registry
 from orchestrator.core.queries.requests import open_rehearsals
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Change, Snapshot, Update, copy_of, kinds, merge_changes

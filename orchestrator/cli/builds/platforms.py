@@ -155,7 +155,7 @@ def _push_index(
 ) -> str:
     """Pushes each part as TAG-ARCHITECTURE, and their index as TAG. Returns the digest of the index."""
     index = PushIndexRequest(reference=tag, registry_auth=registry_auth(client, tag, None))
-    tagged = tag if parse_image_reference(tag).tag else f"{tag}:latest"
+    tagged = parse_image_reference(tag).tagged
     for part, (node_id, image_id) in zip(parts, sources, strict=True):
         name = f"{tagged}-{parse_platform(part.platform).architecture}"
         tag_on_nodes(client, [name], [(node_id, image_id)])

@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import Any
 
 from swarm.network.addresses import bracketed
+from swarm.specs.images.references import split_reference
 from swarm.specs.networking.ports import describe, each_port, port_key, span
 from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Cluster, PortConfig
 
@@ -72,10 +73,8 @@ def _replicas(spec: Json, status: Json) -> str:
 
 def _without_digest(image: str) -> str:
     """An image that has no tag keeps its digest."""
-    name = image.partition("@")[0]
-    if ":" not in name.rpartition("/")[2]:
-        return image
-    return name.removeprefix("docker.io/library/").removeprefix("docker.io/")
+    reference = split_reference(image)
+    return reference.familiar if reference.tag else image
 
 
 def _ingress_ports(entries: Iterable[PortConfig]) -> Iterator[str]:
@@ -145,10 +144,10 @@ def volume(shown: Json, *, has_size: bool) -> TemplateRecord:
 
 def image(shown: Json, repository: str, ours: Json) -> TemplateRecord:
     """The row of an image under one of its names."""
-    digests = (each.partition("@") for each in shown["RepoDigests"])
+    digests = map(split_reference, shown["RepoDigests"])
     fields = {
         "Repository": repository,
-        "Digest": next((digest for owner, _, digest in digests if owner == repository), "<none>"),
+        "Digest": next((each.digest for each in digests if each.name == repository), "<none>"),
         "CreatedAt": _local_time(shown["Created"]),
         "CreatedSince": _since(shown["Created"]),
         "Containers": NOT_KNOWN if shown["Containers"] < 0 else str(shown["Containers"]),

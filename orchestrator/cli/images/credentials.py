@@ -8,8 +8,7 @@ import base64
 
 from swarm.basics.errors import SwarmError
 from swarm.host.docker_logins import docker_config, login_from, read_config
-from swarm.specs.images.references import parse_image_reference
-from swarm.specs.images.registries import registry_of
+from swarm.specs.images.references import parse_image_reference, registry_of
 from swarm.v1.types_pb2 import LoginSpec
 lazy from swarm.v1.control_pb2 import GetClusterRequest
 
@@ -31,7 +30,7 @@ def has_logins(config: dict[str, object]) -> bool:
 def service_login(managers: Managers, image: str) -> LoginSpec | None:
     """The user's credentials for the image of a service, for `--with-registry-auth`. Raises what `own_login` raises."""
     default = ""
-    if not parse_image_reference(image).domain:
+    if not parse_image_reference(image).registry:
         default = managers.call(lambda stub: stub.GetCluster, GetClusterRequest()).cluster.spec.default_registry
     return own_login(registry_of(image, default))
 
@@ -44,7 +43,7 @@ def image_auth(client: Session, image: str) -> str:
         if not has_logins(read_config(docker_config())):
             return ""
         default = ""
-        if not parse_image_reference(image).domain:
+        if not parse_image_reference(image).registry:
             # Only a node of a swarm says which registry it would send the credentials to.
             known = [state.default_registry for state in client.states() if state.HasField("default_registry")]
             if not known:

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 
 from swarm.basics.names import STACK_LABEL
+from swarm.specs.images.references import split_reference
 from swarm.specs.networking import ports
 from swarm.specs.scheduling.modes import MAX_REPLICAS, replicas_of
 from swarm.v1 import types_pb2 as types
@@ -224,7 +225,7 @@ def _updates(details: ServiceDetails) -> Iterator[tuple[str, Markup]]:
             tag(
                 "li",
                 tag("strong", f"Revision {revision.number}"),
-                join(" ", revision.spec.task.container.image.partition("@")[0]),
+                join(" ", split_reference(revision.spec.task.container.image).without_digest),
                 tag("span", f" {created}{' · current' if current else ''}{base}", class_="note"),
                 older and difference_list(differences(task_spec(older), task_spec(revision), details.network_names)),
                 id=f"r-{revision.id}",

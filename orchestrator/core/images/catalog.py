@@ -9,9 +9,8 @@ from collections.abc import Set
 from difflib import get_close_matches
 from typing import cast
 
-from swarm.images.rights import repository_of
 from swarm.specs.containers.task_parts import image_users
-from swarm.specs.images.references import swarm_name, tagged_name
+from swarm.specs.images.references import ImageReference, repository_of, split_reference, swarm_name
 from swarm.v1.types_pb2 import NODE_STATE_READY, Image, ImageVariant, Node, Service, ServiceRevision
 
 from orchestrator.core.store import Snapshot, kinds
@@ -21,6 +20,11 @@ from orchestrator.core.store.tables import ImageTable
 
 def table(snapshot: Snapshot) -> ImageTable:
     return cast(ImageTable, snapshot.table(kinds.IMAGE))
+
+
+def default_registry(snapshot: Snapshot) -> str:
+    """The registry of image names that name none. Empty means Docker Hub."""
+    return snapshot.cluster.spec.default_registry if snapshot.cluster else ""
 
 
 def can_publish_names(snapshot: Snapshot) -> bool:
@@ -34,15 +38,19 @@ def by_name(snapshot: Snapshot, reference: str) -> Image | None:
     return table(snapshot).by_name(swarm_name(reference))
 
 
+def published_names(snapshot: Snapshot) -> list[ImageReference]:
+    return [split_reference(each.name) for image in table(snapshot) for each in image.names]
+
+
 def similar_name(snapshot: Snapshot, reference: str) -> str:
     """The published name that a mistyped NAME[:TAG] most likely means. Empty if none is close."""
-    repository, _, tag = swarm_name(reference).rpartition(":")
+    wanted = split_reference(swarm_name(reference))
     tags: dict[str, list[str]] = {}
-    for name in (each.name for image in table(snapshot) for each in image.names):
-        tags.setdefault(name.rpartition(":")[0], []).append(name.rpartition(":")[2])
+    for name in published_names(snapshot):
+        tags.setdefault(name.path, []).append(name.tag)
     # Tags are compared separately, because a common `:latest` makes all short names look alike.
-    if near := get_close_matches(repository, tags, 1, 0.75):
-        return f"{near[0]}:{get_close_matches(tag, tags[near[0]], 1, 0)[0]}"
+    if near := get_close_matches(wanted.path, tags, 1, 0.75):
+        return f"{near[0]}:{get_close_matches(wanted.tag, tags[near[0]], 1, 0)[0]}"
     return ""
 
 
@@ -57,9 +65,9 @@ def in_repository(snapshot: Snapshot, reference: str, digest: str) -> Image | No
 
     It does if it has a name in that repository, or if a revision or release uses it under such a name. Teams get images
     only in this way, so knowing a digest gives them nothing."""
-    images, repository = table(snapshot), repository_of(reference, "")
+    images, repository = table(snapshot), repository_of(reference)
     for image in filter(None, (images.get(digest), *images.with_variant(digest))):
-        if any(repository_of(name, "") == repository for name in all_names(snapshot, image)):
+        if any(repository_of(name) == repository for name in all_names(snapshot, image)):
             return image
     return None
 
@@ -124,7 +132,7 @@ def services_using_name(snapshot: Snapshot, name: str) -> list[Service]:
     return [
         service
         for service in snapshot.services
-        if not service.removing and swarm_name(service.spec.task.container.image) == name
+        if not service.removing and split_reference(service.spec.task.container.image).swarm_name == name
     ]
 
 
@@ -146,7 +154,8 @@ def is_only_for_rollbacks(snapshot: Snapshot, image: Image) -> bool:
 
 def name_in_use(snapshot: Snapshot, image: Image) -> str:
     """The name under which a revision or a release uses the image. Empty if none does."""
-    return min((swarm_name(each) or tagged_name(each) for each in _references(snapshot, image)), default="")
+    references = map(split_reference, _references(snapshot, image))
+    return min((each.swarm_name or each.tagged for each in references), default="")
 
 
 def images_only_on(snapshot: Snapshot, node_ids: Set[str]) -> list[tuple[str, str]]:

@@ -8,11 +8,14 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from swarm.specs.containers.task_parts import image_users
-from swarm.specs.images.trust import enforce, is_signed, repository_of, rule_for, signers_of
+from swarm.specs.images.references import split_reference
+from swarm.specs.images.registries import PUBLIC_REGISTRY
+from swarm.specs.images.trust import enforce, is_signed, rule_for, signers_of
 from swarm.v1.plugins_pb2 import Plugin
 from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
 from swarm.v1.types_pb2 import Service, ServiceRevision, ServiceSpec, TaskSpec
 
+from orchestrator.core.images.catalog import default_registry
 from orchestrator.core.store import Change, Create, Snapshot, Update, kinds
 from orchestrator.core.store.states import is_live
 
@@ -32,17 +35,20 @@ def has_rules(snapshot: Snapshot) -> bool:
     return len(snapshot.table(kinds.TRUST_RULE)) > 0
 
 
-def default_registry(snapshot: Snapshot) -> str:
-    return snapshot.cluster.spec.default_registry if snapshot.cluster else ""
-
-
 def rule_of(snapshot: Snapshot, image: str) -> TrustRuleSpec | None:
     return rule_for((rule.spec for rule in snapshot.table(kinds.TRUST_RULE)), image, default_registry(snapshot))
 
 
 def id_of(snapshot: Snapshot, use: ImageUse) -> str:
-    """The id of the `VerifiedImage` that stores the verification of this image: REPOSITORY@DIGEST."""
-    return f"{repository_of(use.image, default_registry(snapshot))}@{use.digest}"
+    """The id of the `VerifiedImage` that stores the verification of this image: REPOSITORY@DIGEST.
+
+    A stored id may lack the `library/` of Docker Hub's official images."""
+    image = split_reference(use.image).normalized(default_registry(snapshot))
+    if image.registry == PUBLIC_REGISTRY:
+        short_id = f"{image.registry}/{image.short_path}@{use.digest}"
+        if snapshot.get(kinds.VERIFIED_IMAGE, short_id) is not None:
+            return short_id
+    return f"{image.name}@{use.digest}"
 
 
 def violations(snapshot: Snapshot, uses: Iterable[ImageUse]) -> Iterator[tuple[ImageUse, TrustRuleSpec, Verification]]:

@@ -3,7 +3,8 @@
 from typing import Any
 
 from swarm.basics.errors import ResourceExhausted
-from swarm.specs.images.registries import is_registry, registry_name
+from swarm.specs.images.references import is_registry
+from swarm.specs.images.registries import registry_name
 from swarm.specs.syntax.checks import check_text, refuse
 from swarm.v1 import types_pb2
 

@@ -14,6 +14,7 @@ from swarm.basics.names import STACK_LABEL
 from swarm.basics.packing import unpacked
 from swarm.specs.https.console import ENABLE
 from swarm.specs.https.routes import route_secrets
+from swarm.specs.images.trust import check_rule_name
 from swarm.specs.storage.patterns import check_pattern, check_pattern_spec
 from swarm.specs.storage.volumes import check_volume_spec
 from swarm.specs.syntax.checks import check_labels, check_name
@@ -85,7 +86,7 @@ PLAIN: dict[Kind[Any], Checks] = {
         update=backups.check_secret_update,
         removal=_check_secret_removal,
     ),
-    kinds.TRUST_RULE: Checks(trust.check_rule_name, spec=trust.check_rule, creation=_check_room_for_rule),
+    kinds.TRUST_RULE: Checks(check_rule_name, spec=trust.check_rule, creation=_check_room_for_rule),
     kinds.CONFIG: Checks(spec=check_file_spec(0, MAX_CONFIG_BYTES)),
     kinds.VOLUME: Checks(
         spec=check_volume_spec,

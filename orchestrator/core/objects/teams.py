@@ -6,7 +6,7 @@ those services.
 
 from swarm.basics.errors import InUse
 from swarm.specs.containers.task_parts import image_users
-from swarm.specs.images.references import swarm_name
+from swarm.specs.images.references import split_reference
 from swarm.specs.teams.ownership import name_matcher, owns_name, prefixes_of
 from swarm.v1.teams_pb2 import TeamSpec
 
@@ -32,9 +32,10 @@ def _check_prefixes(snapshot: Snapshot, team: TeamSpec, prefixes: set[str]) -> N
         if service.removing or owns_name(team, service.spec.name):
             continue
         for container in image_users(service.spec.task):
-            name = swarm_name(container.image).rpartition(":")[0]
+            image = split_reference(container.image)
+            name = image.short_path
             # A team never owns the image that is named by its prefix alone.
-            if not container.image_in_swarm and name not in prefixes and is_prefixed(name):
+            if not (image.registry or container.image_in_swarm) and name not in prefixes and is_prefixed(name):
                 raise InUse(
                     f'team {team.name} could replace the image "{name}", which service "{service.spec.name}" '
                     "runs outside the team; choose another name or prefix, or write docker.io/ before that image"

@@ -11,6 +11,7 @@ from swarm.basics.clock import seconds_of
 from swarm.basics.names import STACK_LABEL
 from swarm.rules.task_causes import cause_of
 from swarm.specs.containers.health import has_check
+from swarm.specs.images.references import split_reference
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.writers import common_data, writable_paths, written_data
 from swarm.v1 import types_pb2 as types
@@ -167,6 +168,6 @@ def rollback_endangers_data(snapshot: Snapshot, service: types.Service, earlier:
 
 def downgrade_warning(earlier: types.ServiceSpec) -> str:
     image, digest = earlier.task.container.image, earlier.task.container.image_digest
-    if digest and ":" not in image.rpartition("/")[2]:  # all its versions have this name
+    if digest and not split_reference(image).tag:  # all its versions have this name
         image += f"@{digest.partition(':')[2][:7]}"
     return f"{earlier.name} returns to an earlier version ({image}), which may not read what the later one has written"

@@ -10,15 +10,16 @@ from itertools import product
 from weakref import WeakKeyDictionary
 
 from swarm.basics.names import STACK_LABEL, UNNAMED_IMAGE
-from swarm.images.rights import may_use_name, parse_repository, repository_of
+from swarm.images.rights import may_use_name
 from swarm.specs.containers.task_parts import image_users
-from swarm.specs.images.references import parse_image_reference
-from swarm.specs.images.registries import PUBLIC_REGISTRY
+from swarm.specs.images.references import parse_image_reference, repository_of
+from swarm.specs.images.registries import PUBLIC_REGISTRY, normal_prefix
 from swarm.specs.teams.ownership import SEPARATORS, Allowance, name_matcher, owns_name, prefixes_of
 from swarm.v1.stacks_pb2 import Stack
 from swarm.v1.teams_pb2 import ImageRights, TeamSpec
 
 from orchestrator.core.images import catalog
+from orchestrator.core.images.catalog import default_registry
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.service_table import ServiceTable
 from orchestrator.core.teams.obstacles import Obstacle, refusal
@@ -30,7 +31,8 @@ _STACK_MATCHERS: WeakKeyDictionary[ServiceTable, Callable[[str], object]] = Weak
 def owns_image(snapshot: Snapshot, team: TeamSpec, reference: str) -> bool:
     """Whether the image's name belongs to the team. Raises InvalidArgument."""
     registry = default_registry(snapshot)
-    return f"{repository_of(reference, registry)}/".startswith(tuple(_own_name_prefixes(team, registry)))
+    repository = parse_image_reference(reference).normalized(registry).name
+    return f"{repository}/".startswith(tuple(_own_name_prefixes(team, registry)))
 
 
 def image_owner(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> TeamSpec:
@@ -46,11 +48,11 @@ def image_name_obstacles(snapshot: Snapshot, team: TeamSpec, reference: str) -> 
     if owns_image(snapshot, team, reference):
         return
     is_free = not any(owns_image(snapshot, other.spec, reference) for other in snapshot.teams)
-    has_registry = bool(parse_image_reference(reference).domain)
+    has_registry = bool(parse_image_reference(reference).registry)
     yield Obstacle(
         f'team {team.name} does not own the image name "{reference}"',
         f"begin it with {team.name}/ or {team.name}-, as in {team.name}/app",
-        f"--repository-add {repository_of(reference, '')}" if has_registry and is_free else "",
+        f"--repository-add {repository_of(reference)}" if has_registry and is_free else "",
         name=reference,
     )
 
@@ -73,7 +75,7 @@ def closed_names(snapshot: Snapshot) -> dict[str, bool]:
 
     The images that deployments have built (`built_names`) are not included."""
     registry = default_registry(snapshot)
-    names = {f"{parse_repository(login.spec.name)}/": False for login in snapshot.table(kinds.LOGIN)}
+    names = {normal_prefix(login.spec.name): False for login in snapshot.table(kinds.LOGIN)}
     names[f"{PUBLIC_REGISTRY}/library/"] = True
     names |= dict.fromkeys(names_of_teams(snapshot), False)
     names |= {name_in_rights(snapshot, name): False for name in _images_of_administrators(snapshot)}
@@ -86,11 +88,11 @@ def names_of_teams(snapshot: Snapshot) -> list[str]:
 
 def allowed_names(allowed: Iterable[str]) -> list[str]:
     entries = (entry.partition("=") for entry in allowed)
-    return [f"{value}/" for setting, _, value in entries if setting == Allowance.IMAGE]
+    return [normal_prefix(value) for setting, _, value in entries if setting == Allowance.IMAGE]
 
 
 def name_in_rights(snapshot: Snapshot, reference: str) -> str:
-    """The image's repository with a trailing slash, as a key of `ImageRights.names`. Raises InvalidArgument."""
+    """The image's repository with a trailing slash, as a key of `ImageRights.names`."""
     return f"{repository_of(reference, default_registry(snapshot))}/"
 
 
@@ -99,7 +101,7 @@ def built_names(snapshot: Snapshot) -> set[str]:
 
     It reads both the stacks and the swarm's own images, because an image may outlast its stack."""
     published = (each.name for image in catalog.table(snapshot) for each in image.names if each.last_build.inputs)
-    recorded = (f"{each}/" for stack in snapshot.table(kinds.STACK) for each in stack.built)
+    recorded = (normal_prefix(each) for stack in snapshot.table(kinds.STACK) for each in stack.built)
     return {*recorded, *(name_in_rights(snapshot, name) for name in published)}
 
 
@@ -111,7 +113,7 @@ def _closed_builds(
     The second result is a part of the first: the repositories from which the teams already run a registry's image. The
     teams may still use those names, but not the digests that were built."""
     run = {(name_in_rights(snapshot, name), in_swarm) for name, in_swarm in _images_used_by(snapshot, teams)}
-    own = {f"{name}/" for stack in _stacks_of(snapshot, teams) for name in stack.built}
+    own = {normal_prefix(name) for stack in _stacks_of(snapshot, teams) for name in stack.built}
     closed = built - own - {name for name, in_swarm in run if in_swarm}
     return closed, {name for name, _ in run if name in closed and may_use_name(otherwise, name.removesuffix("/"))}
 
@@ -146,10 +148,6 @@ def ids_of(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> str:
     return "+".join(sorted(each.id for team in teams for each in snapshot.teams.named(team.name)))
 
 
-def default_registry(snapshot: Snapshot) -> str:
-    return snapshot.cluster.spec.default_registry if snapshot.cluster else ""
-
-
 def _own_name_prefixes(team: TeamSpec, registry: str) -> Iterator[str]:
     """The prefixes of the team's image names, as keys of `ImageRights.names`.
 
@@ -157,7 +155,7 @@ def _own_name_prefixes(team: TeamSpec, registry: str) -> Iterator[str]:
     image of all others."""
     for prefix in prefixes_of(team):
         yield from (repository_of(f"{prefix}{each}x", registry).removesuffix("x") for each in SEPARATORS)
-    yield from (f"{repository}/" for repository in team.repositories)
+    yield from map(normal_prefix, team.repositories)
 
 
 def _images_of_administrators(snapshot: Snapshot) -> Iterator[str]:
@@ -165,7 +163,7 @@ def _images_of_administrators(snapshot: Snapshot) -> Iterator[str]:
     if (is_of_stack := _STACK_MATCHERS.get(snapshot.services)) is None:
         stacks = {service.spec.labels.get(STACK_LABEL, "") for service in snapshot.services} - {""}
         is_of_stack = _STACK_MATCHERS[snapshot.services] = name_matcher(sorted(stacks))
-    names = {each.name.rpartition(":")[0] for image in catalog.table(snapshot) for each in image.names}
+    names = {each.path for each in catalog.published_names(snapshot)}
     return (name for name in names if is_of_stack(name) and snapshot.teams.owner_of(name) is None)
 
 

@@ -13,7 +13,8 @@ from swarm.basics.errors import PermissionDenied
 from swarm.basics.names import STACK_LABEL
 from swarm.images.rights import how_to_allow, may_use_name
 from swarm.specs.containers.task_parts import image_users
-from swarm.specs.images.references import swarm_name
+from swarm.specs.images.references import split_reference, swarm_name
+from swarm.specs.images.registries import normal_prefix
 from swarm.specs.teams.ownership import SEPARATORS
 from swarm.v1.sources_pb2 import SourceSpec
 from swarm.v1.teams_pb2 import ImageRights
@@ -27,7 +28,6 @@ from orchestrator.core.teams.images import (
     allowed_names,
     built_names,
     closed_names,
-    default_registry,
     name_in_rights,
     names_of_teams,
     with_closed_digests,
@@ -68,7 +68,7 @@ def check_built_names(snapshot: Snapshot, source: SourceSpec, references: Iterab
         is_published = catalog.can_publish_names(snapshot) and bool(short)
         image = catalog.by_name(snapshot, reference) if is_published else None
         is_base = image is not None and not (image.index or any(each.last_build.inputs for each in image.names))
-        stack = stack_by_prefix(stack_names(snapshot), short.rpartition(":")[0], SEPARATORS)
+        stack = stack_by_prefix(stack_names(snapshot), split_reference(short).path, SEPARATORS)
         is_taken = stack != source.name and bool(stack or is_base or name in shared)
         closed = _names_of_other_owners(snapshot, source.name) | ({name: False} if is_taken else {})
         # Stacks may build the same image. But running `postgres` or a shared base is no right to replace it.
@@ -91,22 +91,26 @@ def _rights(
     allowed = tuple(allowed_names(source.allowed))
     names = {name: is_open or name.startswith(allowed) for name, is_open in closed.items()}
     own = [name for name, stack in _stack_by_repository(snapshot).items() if stack == source.name]
-    own += (f"{each}/" for each in stack_named(snapshot, source.name).built)
+    own += map(normal_prefix, stack_named(snapshot, source.name).built)
     names |= dict.fromkeys((*own, *used, *allowed), True)
-    rights = ImageRights(team=source.name, source=source.name, default_registry=default_registry(snapshot), names=names)
+    rights = ImageRights(
+        team=source.name, source=source.name, default_registry=catalog.default_registry(snapshot), names=names
+    )
     return with_closed_digests(snapshot, rights, digests)
 
 
 def _names_of_other_owners(snapshot: Snapshot, stack: str) -> dict[str, bool]:
     named = (name for name, owner in _stack_by_repository(snapshot).items() if owner != stack)
-    built = (f"{name}/" for each in snapshot.table(kinds.STACK) if each.spec.name != stack for name in each.built)
+    built = (
+        normal_prefix(name) for each in snapshot.table(kinds.STACK) if each.spec.name != stack for name in each.built
+    )
     return dict.fromkeys((*names_of_teams(snapshot), *named, *built), False)
 
 
 def _stack_by_repository(snapshot: Snapshot) -> dict[str, str]:
     """Maps each of the swarm's repositories that begins with a stack's name to that stack, unless a team owns it."""
     stacks = stack_names(snapshot)
-    names = {each.name.rpartition(":")[0] for image in catalog.table(snapshot) for each in image.names}
+    names = {each.path for each in catalog.published_names(snapshot)}
     owners = {name: stack_by_prefix(stacks, name, SEPARATORS) for name in names if not snapshot.teams.owner_of(name)}
     return {name_in_rights(snapshot, name): stack for name, stack in owners.items() if stack}
 

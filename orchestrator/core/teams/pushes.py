@@ -13,7 +13,7 @@ from swarm.basics.errors import PermissionDenied
 from swarm.basics.names import CLONE_LABEL, PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.images.rights import check_image
 from swarm.specs.containers.task_parts import image_users
-from swarm.specs.images.references import tagged_name
+from swarm.specs.images.references import parse_image_reference, split_reference
 from swarm.specs.networking.domains import WILDCARD
 from swarm.specs.teams.ownership import owns_domain
 from swarm.specs.templates import PLACEHOLDERS, Values, expanded
@@ -59,7 +59,7 @@ class _StackRights:
         self._snapshot, self._stack, self._stacks = snapshot, stack, {stack, *stack_names(snapshot)}
         source = (snapshot.table(kinds.SOURCE).by_name(stack) or Source(spec=SourceSpec(name=stack))).spec
         containers = [each for noun, spec in pushed if noun == "service" for each in image_users(spec.task)]
-        digests = {digest for each in containers for digest in (each.image_digest, each.image.partition("@")[2])}
+        digests = {digest for each in containers for digest in (each.image_digest, split_reference(each.image).digest)}
         self._images = rights_to_run(snapshot, source, digests - {""})
         # The nodes may have data for a volume that the managers do not know, so declaring one does not make it new.
         self._declared = {(noun, spec.name) for noun, spec in pushed if noun != "volume"}
@@ -99,7 +99,7 @@ class _StackRights:
 
     def _may_run(self, image: str, digest: str) -> bool:
         if "@" not in image and self._images.names.get(name_in_rights(self._snapshot, image)):
-            image = tagged_name(image)  # a name such as `cafe` would count as the beginning of an id
+            image = parse_image_reference(image).tagged  # a name such as `cafe` would count as the beginning of an id
         with suppress(PermissionDenied):
             check_image(self._images, image, digest)
             return True

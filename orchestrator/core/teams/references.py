@@ -12,6 +12,7 @@ from swarm.images.rights import check_image
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.https.closed import open_routes
 from swarm.specs.https.proxies import PROXY_PORTS
+from swarm.specs.images.references import split_reference
 from swarm.specs.networking.domains import WILDCARD
 from swarm.specs.networking.ports import published_numbers, span
 from swarm.specs.teams.ownership import default_network_of, owns_domain, owns_name, owns_port, show_ports
@@ -75,7 +76,7 @@ class References:
     def _image_obstacles(self, container: types.ContainerSpec, image: str) -> Iterator[Obstacle]:
         if not container.image and (container.image_digest or container.image_in_swarm):  # nothing would pin it
             yield Obstacle("only administrators may give a digest without an image", "name the image too")
-        digests = {container.image_digest, image.partition("@")[2]} - {""}
+        digests = {container.image_digest, split_reference(image).digest} - {""}
         try:
             check_image(image_rights(self.snapshot, [self.team], digests), image, container.image_digest)
         except PermissionDenied as error:

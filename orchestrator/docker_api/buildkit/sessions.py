@@ -18,7 +18,7 @@ from swarm.buildkit.upload_pb2_grpc import UploadStub
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.host.docker_logins import IDENTITY_TOKEN
 from swarm.http.messages import Stream
-from swarm.specs.images.registries import PUBLIC_REGISTRY
+from swarm.specs.images.registries import PUBLIC_HOST, PUBLIC_REGISTRY
 from swarm.v1.types_pb2 import LoginSpec
 
 from orchestrator.docker.buildkit.frontend import TAR
@@ -28,7 +28,6 @@ from orchestrator.docker_api.buildkit.tunnels import calling
 
 SESSION_TIMEOUT = 10.0  # seconds for a client to open its session
 CALL_TIMEOUT = 60.0  # seconds; the user may have to unlock the credential store
-_PUBLIC_HOST = "registry-1.docker.io"  # the clients' name of Docker Hub
 _NOTHING = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
 CLIENT = "the client of the build"
 _SEND_FILE = "/moby.filesync.v1.FileSend/DiffCopy"  # its stub sends packets
@@ -90,7 +89,7 @@ class BuildSession:
 
     async def login(self, registry: str) -> LoginSpec | None:
         """The user's credentials for a registry. None if there are none, or if the client withholds them."""
-        host = _PUBLIC_HOST if registry == PUBLIC_REGISTRY else registry
+        host = PUBLIC_HOST if registry == PUBLIC_REGISTRY else registry
         try:
             found = await AuthStub(self._channel).Credentials(CredentialsRequest(Host=host), timeout=CALL_TIMEOUT)
         except grpc.aio.AioRpcError:

@@ -12,6 +12,7 @@ from swarm.http.messages import Document
 from swarm.images.limits import check_archive_size
 from swarm.rules.filters import is_true
 from swarm.specs.images.platforms import check_image_platform, is_platform
+from swarm.specs.images.references import split_reference
 from swarm.v1 import node_pb2 as node
 from swarm.v1.image_catalog_pb2 import ImageSource, PublishImageRequest
 
@@ -140,8 +141,8 @@ async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes]:
     with suppress(NotFound):
         before = (await call.node.images.Inspect(node.InspectImageRequest(reference=name))).image.id
     request = node.ImageRequest(reference=name, registry_auth=_registry_auth(call, call.query["fromImage"]))
-    repository, _, tag = name.rpartition("@" if "@" in name else ":")
-    heading, begun = line_of({"status": f"Pulling from {repository or name}", "id": tag}), False
+    image = split_reference(name)
+    heading, begun = line_of({"status": f"Pulling from {image.name}", "id": image.digest or image.tag}), False
     layers = LayerProgress()
     try:
         last = node.ImageProgress()
@@ -173,7 +174,7 @@ async def push(call: Call) -> Document:
     tag, registry = call.query.get("tag", ""), await default_registry(call)
     name = short_name(as_typed(call.name), registry)
     found = (await call.node.images.List(node.ListImagesRequest())).images
-    names = [each for image in found for each in names_of(image, registry)[0] if each.rpartition(":")[0] == name]
+    names = [each for image in found for each in names_of(image, registry)[0] if split_reference(each).name == name]
     wanted = [each for each in names if not tag or each == f"{name}:{tag}"]
     if not wanted:
         raise NotFound(f"An image does not exist locally with the tag: {name}")
@@ -201,7 +202,7 @@ async def _published(call: Call, repository: str, names: list[str]) -> AsyncGene
 
 def _push_result(name: str, digest: str, size: int) -> Iterator[bytes]:
     """The last lines of a push. `size` is that of the document with this digest."""
-    tag = name.rpartition(":")[2]
+    tag = split_reference(name).tag
     yield line_of({"status": f"{tag}: digest: {digest} size: {size}"})
     yield line_of({"progressDetail": {}, "aux": {"Tag": tag, "Digest": digest, "Size": size}})
 
@@ -231,7 +232,7 @@ def new_name(call: Call) -> str:
         raise InvalidArgument("the name sha256 would look like an image's id; choose another")
     if not call.query.get("repo"):
         return ""
-    return name if ":" in name.rpartition("/")[2] else f"{name}:latest"
+    return name if split_reference(name).digest else split_reference(name).tagged
 
 
 def _check_size(call: Call) -> None:

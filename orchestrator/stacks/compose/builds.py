@@ -66,7 +66,7 @@ def _is_same(one: Build, other: Build) -> bool:
     if replace(one, image=other.image, tags=other.tags) != other:
         return False
     try:
-        return bool(parse_image_reference(one.image).domain) == bool(parse_image_reference(other.image).domain)
+        return bool(parse_image_reference(one.image).registry) == bool(parse_image_reference(other.image).registry)
     except InvalidArgument:  # the check of the service reports it
         return False
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm.basics.names import STACK_LABEL
+from swarm.specs.images.references import split_reference
 
 from orchestrator.docker.loose import put, taken
 from orchestrator.docker.parts import CONTAINER_SPEC, SPAN, is_set
@@ -255,8 +256,8 @@ def _network(network: Spec) -> Spec:
 
 def _image(image: str) -> str:
     """The image's name without the digest that Docker adds to a tag. A new deployment asks the registry again."""
-    name, _, digest = image.partition("@")
-    return name if ":" in name.rpartition("/")[2] or not digest else image
+    reference = split_reference(image)
+    return reference.without_digest if reference.tag else image
 
 
 def _size(value: int) -> str:

@@ -1,23 +1,14 @@
 """Applies `ImageRights`: managers do for the services of a team, and nodes for the base images of its builds. Pure."""
 
 import re
-from functools import lru_cache
 
 from swarm.basics.errors import InvalidArgument, PermissionDenied
-from swarm.specs.images.references import parse_image_reference
-from swarm.specs.images.registries import PUBLIC_REGISTRY, is_registry, registry_name, registry_of
+from swarm.specs.images.references import is_registry, parse_image_reference, repository_of
+from swarm.specs.images.registries import registry_name
 from swarm.specs.teams.ownership import ADMINISTRATOR_CAN, Allowance, who_can
 from swarm.v1.teams_pb2 import ImageRights
 
 _ID = re.compile(r"((library/)?sha256:)?[0-9a-f]{3,}")  # nodes take these for the beginning of an image id
-
-
-@lru_cache(maxsize=4096)
-def repository_of(reference: str, default_registry: str) -> str:
-    """REGISTRY/PATH, the same for all spellings. Raises InvalidArgument."""
-    registry, path = registry_of(reference, default_registry), parse_image_reference(reference).path
-    is_official = registry == PUBLIC_REGISTRY and "/" not in path
-    return parse_repository(f"{registry}/library/{path}" if is_official else f"{registry}/{path}")
 
 
 def parse_repository(text: str) -> str:
@@ -43,6 +34,7 @@ def check_image(rights: ImageRights, reference: str, digest: str = "") -> None:
     """Raises PermissionDenied unless the team may use the image, and InvalidArgument if its name is malformed."""
     if _ID.fullmatch(reference):
         raise PermissionDenied(f'only administrators may use an image by its id; write "{reference}" as NAME:TAG')
+    written = parse_image_reference(reference)
     if not may_use_name(rights, reference):
         who = "a push" if rights.source else f"team {rights.team}"
         raise PermissionDenied(
@@ -50,7 +42,7 @@ def check_image(rights: ImageRights, reference: str, digest: str = "") -> None:
             f"swarm's registry login; {how_to_allow(rights, repository_of(reference, rights.default_registry))}"
         )
     check_digest(rights, digest)
-    check_digest(rights, parse_image_reference(reference).digest)
+    check_digest(rights, written.digest)
 
 
 def check_digest(rights: ImageRights, digest: str) -> None:

@@ -21,6 +21,7 @@ from swarm.specs.containers.settings import CONTAINER
 from swarm.specs.containers.task_parts import as_service, containers_of
 from swarm.specs.https.routes import Maintenance, Routes
 from swarm.specs.images.platforms import show_platforms
+from swarm.specs.images.references import split_reference
 from swarm.specs.networking.networks import SHARED, parse_attachment, target_of
 from swarm.specs.networking.ports import Ports, check_entries, mapping_key, show_port
 from swarm.specs.scheduling.autoscaling import AUTOSCALE, check_autoscale
@@ -353,7 +354,7 @@ def changed_spec(spec: types.ServiceSpec, given: Given, context: SettingContext)
 
 def name_of_image(image: str) -> str:
     """The default service name: `web` from `registry:5000/team/web:1.2@sha256:…`."""
-    name = image.partition("@")[0].rpartition("/")[2].partition(":")[0]
+    name = split_reference(image).basename
     if not name:
         raise InvalidArgument(f"{image!r} is not an image; write NAME[:TAG], as in nginx:1.27")
     return name

@@ -13,7 +13,7 @@ from swarm.builds.dockerfile.expansion import Expander
 from swarm.builds.dockerfile.instruction import Instruction, Location, located
 from swarm.builds.dockerfile.limits import MAX_INSTRUCTIONS
 from swarm.builds.dockerfile.parsing import Dockerfile, parse_trigger
-from swarm.specs.images.references import parse_image_reference
+from swarm.specs.images.references import parse_image_reference, split_reference
 from swarm.text.escaping import quoted
 
 from agent.images.build.dockerfile import platforms
@@ -153,4 +153,4 @@ def inherited_config(image: BaseImage, document: Mapping[str, Any]) -> dict[str,
 
 
 def _short_name(name: str) -> str:
-    return name.removeprefix("docker.io/").removeprefix("library/").removesuffix(":latest")
+    return str(split_reference(name).normalized().shortened()).removesuffix(":latest")

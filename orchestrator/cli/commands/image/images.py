@@ -16,7 +16,7 @@ from typing import Annotated, Any, BinaryIO
 import typer
 from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.images.limits import check_archive_size
-from swarm.specs.images.registries import PUBLIC_REGISTRY
+from swarm.specs.images.references import split_reference
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.cli import completion
@@ -168,11 +168,8 @@ def image_rows(image: node.ImageInfo, whole: bool) -> Iterator[list[str | Cell]]
 
 def split_name(name: str) -> tuple[str, str]:
     """Splits an image's name into its repository and its tag."""
-    bare = name.partition("@")[0]
-    repository, colon, tag = bare.rpartition(":")
-    if not colon or "/" in tag:
-        repository, tag = bare, ""
-    return repository or NO_NAME, tag or NO_NAME
+    reference = split_reference(name)
+    return reference.name or NO_NAME, reference.tag or NO_NAME
 
 
 def rm(
@@ -280,7 +277,7 @@ def load(
                 loaded.append(name)
     for name in loaded:
         if not name.startswith("sha256:"):  # archives do not tell `web` from `docker.io/library/web`
-            publish_new(client, [name.removeprefix(f"{PUBLIC_REGISTRY}/")], name, quiet=quiet)
+            publish_new(client, [split_reference(name).familiar], name, quiet=quiet)
 
 
 def save(

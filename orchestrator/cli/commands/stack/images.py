@@ -50,7 +50,7 @@ def build_images(made: Session, stack: Stack, cluster: types.Cluster, *, quiet: 
     published: list[tuple[float, Collection[str], Callable[[], str]]] = []
     builder = _builder(made) if stack.builds else None
     for build in stack.builds:
-        push = bool(cluster.spec.default_registry or parse_image_reference(build.image).domain)
+        push = bool(cluster.spec.default_registry or parse_image_reference(build.image).registry)
         output.line(f"Building {build.image}")
         wanted, names, progress = (
             image_build(build, push=push).of_project(stack.name),
@@ -168,7 +168,7 @@ def check_images(
         missing = (next((unbuilt[each] for each in unbuilt if f'"{each}"' in text), text) for text in response.missing)
         raise NotFound("\n".join([*missing, NOTHING_DEPLOYED]))
     for image, advice in unbuilt.items():  # no registry answered, so nodes may still get it
-        if not parse_image_reference(image).domain and takes_images(cluster_of(managers)):
+        if not parse_image_reference(image).registry and takes_images(cluster_of(managers)):
             output.note(f"Warning: {advice}")
     return unresolved
 

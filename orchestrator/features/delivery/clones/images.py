@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from swarm.basics.errors import InUse, NotFound
 from swarm.specs.containers.task_parts import image_users
-from swarm.specs.images.references import parse_image_reference, swarm_name
+from swarm.specs.images.references import split_reference, swarm_name
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1.node_pb2 import ImageInfo
 from swarm.v1.types_pb2 import ServiceSpec
@@ -31,7 +31,7 @@ def record_built_images(
     recorded."""
     used = (each for spec in specs for each in image_users(spec.task) if each.image in built)
     for container in used:
-        if parse_image_reference(container.image).tag != stack.spec.name:
+        if split_reference(container.image).tag != stack.spec.name:
             continue
         image = catalog.table(snapshot).get(container.image_digest)
         digests = {container.image_digest} if image is None else catalog.digests_of(image)
@@ -58,15 +58,15 @@ def removable_images(snapshot: Snapshot, stack: stacks.Stack, stored: Iterable[I
     running = (spec for service in snapshot.services for spec in snapshot.specs_of(service))
     specs = (*running, *(spec for release in snapshot.releases for spec in release.contents.services))
     containers = [each for spec in specs for each in image_users(spec.task)]
-    own = {_short_reference(snapshot, name) for name in stack.images} - {
-        _short_reference(snapshot, each.image) for each in containers
+    own = {_normal_name(snapshot, name) for name in stack.images} - {
+        _normal_name(snapshot, each.image) for each in containers
     }
     used = {each.image_digest for each in containers}
     for image in stored:
         tags = [name for name in image.names if "@" not in name]
         pinned = [name for name in image.names if "@" in name]
-        digests = {image.id, image.digest, *(name.partition("@")[2] for name in pinned)} - {""}
-        own_tags = [name for name in tags if _short_reference(snapshot, name) in own]
+        digests = {image.id, image.digest, *(split_reference(name).digest for name in pinned)} - {""}
+        own_tags = [name for name in tags if _normal_name(snapshot, name) in own]
         is_own = bool(own_tags) or not digests.isdisjoint(stack.image_digests)
         is_needed = any(digest in used or catalog.by_digest(snapshot, digest) for digest in digests)
         if own_tags != tags:
@@ -75,7 +75,6 @@ def removable_images(snapshot: Snapshot, stack: stacks.Stack, stored: Iterable[I
             yield from [*own_tags, *pinned] or [image.id]
 
 
-def _short_reference(snapshot: Snapshot, reference: str) -> str:
-    """NAME:TAG without the registry that a node adds to a name."""
-    registry = snapshot.cluster.spec.default_registry if snapshot.cluster else ""
-    return reference.partition("@")[0].removeprefix(f"{registry or 'docker.io'}/").removeprefix("library/")
+def _normal_name(snapshot: Snapshot, reference: str) -> str:
+    """NAME:TAG in the normal form, because a node adds the registry to the names that it stores."""
+    return split_reference(reference).normalized(catalog.default_registry(snapshot)).without_digest

@@ -7,15 +7,15 @@ digest of the image, but not its recipe.
 
 from collections.abc import Mapping, Sequence
 
-from swarm.images.rights import repository_of
 from swarm.specs.containers.task_parts import image_users
+from swarm.specs.images.references import repository_of
 from swarm.v1.stacks_pb2 import Stack
 from swarm.v1.types_pb2 import ServiceSpec
 
+from orchestrator.core.images.catalog import default_registry
 from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.services.databases import may_be_database
 from orchestrator.core.store import Snapshot
-from orchestrator.core.teams.images import default_registry
 
 _LENGTH = 64  # characters
 _KEPT_BUILT = 500  # repositories of each stack

@@ -3,14 +3,13 @@
 from collections.abc import Iterator, Sequence
 
 from swarm.basics.clock import seconds_of
-from swarm.basics.errors import InvalidArgument
 from swarm.basics.names import some_of, task_name
 from swarm.rules import task_causes
 from swarm.specs.containers.secret_variables import secrets_of
 from swarm.specs.containers.task_parts import configs_of, containers_of
 from swarm.specs.https.closed import is_closed, open_routes, opening_command
 from swarm.specs.https.routes import route_name
-from swarm.specs.images.references import parse_image_reference
+from swarm.specs.images.references import registry_of
 from swarm.specs.scheduling.modes import is_job, most_replicas
 from swarm.specs.storage.roles import has_no_start_timeout
 from swarm.text.advice import swarmctl
@@ -23,6 +22,7 @@ from orchestrator.core.controllers.modes.global_mode import nodes_keeping_old_ta
 from orchestrator.core.controllers.progress import Counts, TaskCounts
 from orchestrator.core.controllers.runs import is_skipped
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason
+from orchestrator.core.images.catalog import default_registry
 from orchestrator.core.queries.advice import origin_of
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.stopping_tasks import describe_deadline, is_slow_to_stop, stop_deadline
@@ -396,16 +396,8 @@ def _advice_for_failed_task(snapshot: Snapshot, service: types.Service, failed: 
     update = swarmctl("service update --image IMAGE {}", name)
     correct = origin_of(snapshot, service.spec.labels).correct("its name", update)
     if task_causes.cause_of(failed.status) == types.TASK_CAUSE_IMAGE_DENIED:
-        return f"{swarmctl('login {}', _registry(snapshot, service))}; if the image does not exist, {correct}"
+        registry = registry_of(service.spec.task.container.image, default_registry(snapshot))
+        return f"{swarmctl('login {}', registry)}; if the image does not exist, {correct}"
     if task_causes.cause_of(failed.status) == types.TASK_CAUSE_IMAGE_NOT_FOUND:
         return f"push the image, or {correct}"
     return swarmctl("service ps --no-trunc {}", name)
-
-
-def _registry(snapshot: Snapshot, service: types.Service) -> str:
-    """The registry of the service's image, as `swarmctl login` needs it."""
-    default = snapshot.cluster.spec.default_registry if snapshot.cluster is not None else ""
-    try:
-        return parse_image_reference(service.spec.task.container.image).domain or default or "docker.io"
-    except InvalidArgument:
-        return "REGISTRY"

@@ -11,6 +11,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.builds.dockerfile.instruction import Instruction, Location, located
 from swarm.builds.dockerfile.limits import MAX_INSTRUCTIONS, MAX_SOURCES
 from swarm.builds.dockerfile.reading import DockerfileReader, check_text, decode
+from swarm.specs.images.references import split_reference
 from swarm.text.escaping import quoted
 
 type _Flags = Mapping[str, Literal["value", "values", "switch"]]
@@ -100,8 +101,11 @@ def parse(data: bytes, file: str) -> Dockerfile:
 
 def check_frontend(image: str) -> None:
     """Accepts version 1 of Docker's own frontend, from any registry or mirror."""
-    name, _, tag = image.partition("@")[0].rpartition("docker/dockerfile")[2].partition(":")
-    is_dockers = re.search(r"(?:^|/)docker/dockerfile", image) and name in ("", "-upstream")
+    reference = split_reference(image)
+    is_dockers, tag = (
+        f"/{reference.path}".endswith(("/docker/dockerfile", "/docker/dockerfile-upstream")),
+        reference.tag,
+    )
     if not is_dockers or not re.fullmatch(r"(?:1(?:[.-].*)?|latest|labs|experimental|master(?:-labs)?)?", tag):
         raise InvalidArgument(f"the frontend {quoted(image)} is not supported; only docker/dockerfile:1 is")
 

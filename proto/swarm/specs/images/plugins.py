@@ -5,7 +5,7 @@ from copy import deepcopy
 from typing import Any
 
 from swarm.basics.errors import InvalidArgument
-from swarm.specs.images.references import tagged_name
+from swarm.specs.images.references import parse_image_reference
 from swarm.specs.syntax.checks import check_text
 from swarm.v1.plugins_pb2 import PluginConfig, PluginPrivilege, PluginSpec, PluginSummary
 
@@ -15,7 +15,8 @@ START_TIMEOUT = 120  # seconds that commands wait for the nodes, which may have 
 
 def plugin_name(reference: str) -> str:
     """A plugin's name as Docker shows it: NAME:TAG. Raises InvalidArgument."""
-    return tagged_name(reference).removeprefix("docker.io/").removeprefix("library/")
+    short = parse_image_reference(reference).shortened()
+    return short.swarm_name or short.tagged
 
 
 def settable(config: PluginConfig) -> dict[str, Any]:

@@ -1,10 +1,15 @@
 """Names of registries. Image names, Docker's configuration files and users write the same registry in several ways."""
 
-from swarm.basics.errors import InvalidArgument
-from swarm.specs.images.references import parse_image_reference
+import re
+from collections.abc import Iterable
+
+lazy from swarm.v1.types_pb2 import LoginSpec
 
 PUBLIC_REGISTRY = "docker.io"
-_PUBLIC_NAMES = frozenset({PUBLIC_REGISTRY, "index.docker.io", "registry-1.docker.io"})
+PUBLIC_HOST = "registry-1.docker.io"  # the API server of docker.io
+PUBLIC_INDEX = "index.docker.io"
+_PUBLIC_NAMES = frozenset({PUBLIC_REGISTRY, PUBLIC_HOST, PUBLIC_INDEX})
+_ZEROS_BEFORE_PORT = re.compile(r":0+(?=\d+$)")
 
 
 def registry_name(address: str) -> str:
@@ -15,14 +20,19 @@ def registry_name(address: str) -> str:
     return PUBLIC_REGISTRY if host in _PUBLIC_NAMES else host
 
 
-def registry_of(image: str, default_registry: str = "") -> str:
-    """The name of the registry that an image comes from. Raises InvalidArgument if the image's name is malformed."""
-    return registry_name(parse_image_reference(image).domain or default_registry or PUBLIC_REGISTRY)
+def normal_registry(address: str) -> str:
+    """The form in which registries are compared: `registry_name` without the port of HTTPS."""
+    return registry_name(_ZEROS_BEFORE_PORT.sub(":", registry_name(address)).removesuffix(":443"))
 
 
-def is_registry(name: str) -> bool:
-    """Whether image names can begin with `name` to mean a registry."""
-    try:
-        return "/" not in name and parse_image_reference(f"{name}/image").domain == name
-    except InvalidArgument:
-        return False
+def normal_prefix(text: str) -> str:
+    """How the normal names of all images in REGISTRY or REGISTRY/PATH begin. It ends with a slash."""
+    registry, slash, path = text.partition("/")
+    return f"{normal_registry(registry)}{slash}{path}/"
+
+
+def find_login(logins: Iterable[LoginSpec], registry: str) -> LoginSpec | None:
+    """The first login for any spelling of the registry. A login with the same spelling is preferred."""
+    name, normal = registry_name(registry), normal_registry(registry)
+    matching = (login for login in logins if normal_registry(login.name) == normal)
+    return min(matching, key=lambda login: login.name != name, default=None)

@@ -1,12 +1,11 @@
 """Trust rules: which rule covers an image, and what users read about a verification. Pure."""
 
 import hashlib
-import re
 from collections.abc import Iterable
 
 from swarm.basics.errors import InvalidArgument, PermissionDenied
-from swarm.specs.images.references import parse_image_reference
-from swarm.specs.images.registries import registry_name, registry_of
+from swarm.specs.images.references import parse_image_reference, split_reference
+from swarm.specs.images.registries import PUBLIC_REGISTRY, normal_prefix
 from swarm.text.advice import swarmctl
 from swarm.v1.trust_pb2 import TrustRuleSpec, Verification
 
@@ -26,29 +25,30 @@ _PROBLEMS = {
 }
 
 
-def repository_of(image: str, default_registry: str) -> str:
-    """REGISTRY/PATH, the same for all spellings of the registry. Raises InvalidArgument."""
-    registry = re.sub(r":0+(?=\d+$)", ":", registry_of(image, default_registry)).removesuffix(":443")
-    return f"{registry_name(registry)}/{parse_image_reference(image).path}"
-
-
-def covered_prefix(name: str, default_registry: str = "") -> str:
-    """How the repositories begin that a rule of this name covers. Raises InvalidArgument."""
-    if name == EVERY_IMAGE:
-        return ""
+def check_rule_name(name: str) -> None:
+    """Raises InvalidArgument unless the name is `*`, a registry, or the beginning of a repository."""
     try:
-        return repository_of(f"{name}/x", default_registry).removesuffix("x")
+        if name != EVERY_IMAGE:
+            parse_image_reference(f"{name}/x")
     except InvalidArgument:
         raise InvalidArgument(
             f"{name[:80]!r} is not a registry or repository; write it without a tag, as in ghcr.io/acme, or '*' for all images"
         ) from None
 
 
+def covered_prefix(name: str, default_registry: str) -> str:
+    """How the normal names of the images begin that a rule of this name covers."""
+    if name == EVERY_IMAGE:
+        return ""
+    has_registry = split_reference(f"{name}/x").registry
+    return normal_prefix(name if has_registry else f"{default_registry or PUBLIC_REGISTRY}/{name}")
+
+
 def rule_for(rules: Iterable[TrustRuleSpec], image: str, default_registry: str) -> TrustRuleSpec | None:
-    """The most specific rule that covers the image. Raises InvalidArgument."""
-    registry, _, path = repository_of(image, default_registry).partition("/")
-    short = path.removeprefix("library/")  # Docker Hub and the swarm's own images have both spellings
-    paths = (path,) if "/" in short else (short, f"library/{short}")
+    """The most specific rule that covers the image."""
+    reference = split_reference(image).normalized(default_registry)
+    registry, short = reference.registry, reference.short_path
+    paths = (short,) if "/" in short else (short, f"library/{short}")  # a rule may name an image in either way
     prefixes = ((covered_prefix(rule.name, default_registry), rule) for rule in rules)
     covering = [
         ((len(prefix.replace("/library/", "/")), len(prefix), not rule.warn, rule.name), rule)

@@ -8,15 +8,14 @@ out of the files keeps running with its data, and is compared only with the new 
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from copy import deepcopy
 from pathlib import PurePosixPath
 from posixpath import join, normpath, relpath
 from typing import NamedTuple
 
-from swarm.basics.errors import FailedPrecondition, InvalidArgument
+from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import and_more
-from swarm.specs.images.trust import repository_of
+from swarm.specs.images.references import repository_of
 from swarm.specs.scheduling.modes import is_job
 from swarm.specs.storage.anonymous import was_anonymous_at
 from swarm.specs.storage.volumes import binds, volume_mounts
@@ -168,9 +167,7 @@ def _seen_in(heir: _Heir, path: str) -> Mount:
 
 def _has_same_image(one: ServiceSpec, other: ServiceSpec) -> bool:
     """Whether their images differ at most in their versions."""
-    with suppress(InvalidArgument):  # the check of the spec reports it
-        return repository_of(one.task.container.image, "") == repository_of(other.task.container.image, "")
-    return False
+    return repository_of(one.task.container.image) == repository_of(other.task.container.image)
 
 
 def _with_changed_paths(before: ServiceSpec, heirs: Iterable[_Heir]) -> Iterator[LeftMount]:

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from posixpath import basename, normpath
 
 from swarm.basics.names import DATABASE_LABEL, PROJECT_PATHS_LABEL
+from swarm.specs.images.references import split_reference
 from swarm.specs.scheduling.declarations import label_of
 from swarm.specs.storage.volumes import is_cache, volume_mounts
 from swarm.specs.templates import in_service, is_for_slot, is_for_task
@@ -131,14 +132,12 @@ def data_keys(spec: ServiceSpec) -> set[tuple[str, str]]:
     """Keys for the data that a service writes: a volume, or a path with the program.
 
     Two services have `common_data` if they share a key."""
-    return {(name, "") for name in written_volumes(spec)} | {
-        (path, repository_of(spec)) for path in written_paths(spec)
-    }
+    return {(name, "") for name in written_volumes(spec)} | {(path, _program_of(spec)) for path in written_paths(spec)}
 
 
 def is_same_program(one: ServiceSpec, other: ServiceSpec) -> bool:
     """Whether their images differ at most in registry and version."""
-    return repository_of(one) == repository_of(other)
+    return _program_of(one) == _program_of(other)
 
 
 def is_same_image(one: ServiceSpec, other: ServiceSpec) -> bool:
@@ -161,5 +160,5 @@ def has_storage_of_slot(mount: Mount) -> bool:
     return any(map(is_for_slot, mount.volume.spec.options.values()))
 
 
-def repository_of(spec: ServiceSpec) -> str:
-    return spec.task.container.image.partition("@")[0].rpartition("/")[2].partition(":")[0]
+def _program_of(spec: ServiceSpec) -> str:
+    return split_reference(spec.task.container.image).basename

@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable, Iterable
 from pathlib import PurePosixPath
 
+from swarm.specs.images.registries import normal_prefix
 from swarm.specs.networking.domains import WILDCARD
 from swarm.v1.teams_pb2 import PortRange, TeamSpec
 
@@ -100,7 +101,7 @@ def owns_port(team: TeamSpec, port: int) -> bool:
 
 
 def owns_repository(team: TeamSpec, repository: str) -> bool:
-    return any(f"{repository}/".startswith(f"{own}/") for own in team.repositories)
+    return any(normal_prefix(repository).startswith(normal_prefix(own)) for own in team.repositories)
 
 
 def default_network_of(team: TeamSpec) -> str:

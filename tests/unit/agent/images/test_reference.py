@@ -3,7 +3,7 @@
 import pytest
 from swarm.basics.errors import InvalidArgument
 
-from agent.images.reference import image_id, parse
+from agent.images.reference import image_id, is_loopback, parse
 
 DIGEST = "sha256:" + "0123456789abcdef" * 4
 
@@ -69,7 +69,7 @@ def test_what_is_no_reference(text: str) -> None:
     ],
 )
 def test_registries_on_this_host(text: str, loopback: bool) -> None:
-    assert parse(text).is_loopback is loopback
+    assert is_loopback(parse(text).registry) is loopback
 
 
 def test_what_may_be_an_image_id() -> None:

@@ -36,7 +36,7 @@ HEX = "0123456789abcdef" * 4
 )
 def test_image_references_are_read(text: str, domain: str, path: str, tag: str, digest: str) -> None:
     reference = parse_image_reference(text)
-    assert (reference.domain, reference.path, reference.tag, reference.digest) == (domain, path, tag, digest)
+    assert (reference.registry, reference.path, reference.tag, reference.digest) == (domain, path, tag, digest)
 
 
 @pytest.mark.parametrize(
@@ -74,10 +74,7 @@ def test_any_text_is_a_reference_or_a_sentence(text: str) -> None:
         reference = parse_image_reference(text)
     except InvalidArgument:
         return
-    tag = f":{reference.tag}" if reference.tag else ""
-    digest = f"@{reference.digest}" if reference.digest else ""
-    domain = f"{reference.domain}/" if reference.domain else ""
-    assert f"{domain}{reference.path}{tag}{digest}" == text
+    assert str(reference) == text
 
 
 Spoil = Callable[[types_pb2.ServiceSpec], object]

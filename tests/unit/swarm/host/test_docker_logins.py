@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 from swarm.basics.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 from swarm.host.docker_logins import encoded, login_from, read_config
-from swarm.specs.images.registries import registry_name, registry_of
+from swarm.specs.images.references import registry_of
+from swarm.specs.images.registries import registry_name
 from swarm.v1.types_pb2 import LoginSpec
 
 PADDED = base64.b64encode(b"ann:sesame\0\0").decode()

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from functools import partial
 
+from swarm.specs.images.references import pin_to_digest
 from swarm.v1 import node_pb2
 from swarm.v1.control_pb2 import ServiceLogsRequest
 from swarm.v1.types_pb2 import Node, Task
@@ -147,7 +148,7 @@ async def pull(trial: Trial, node: Node) -> None:
     request = node_pb2.ImageRequest(reference=trial.plan.options.image)
     before = await call(images_of(node, lambda stub: stub.List), node_pb2.ListImagesRequest(nameless=True))
     resolved = await call(images_of(node, lambda stub: stub.Resolve), request)
-    request.reference = f"{resolved.reference.partition('@')[0]}@{resolved.digest}"
+    request.reference = pin_to_digest(resolved.reference, resolved.digest)
     progress = trial.managers.stream(images_of(node, lambda stub: stub.Pull), request, TRANSFER * trial.timeout)
     image_id = [each.image_id async for each in progress][-1]
     if all(image.id != image_id for image in before.images):

@@ -15,9 +15,10 @@ import pytest
 from swarm.basics.errors import NotFound, PermissionDenied, Unavailable
 from swarm.host.docker_logins import IDENTITY_TOKEN
 from swarm.specs.images.platforms import show_platforms
+from swarm.specs.images.references import ImageReference
 from swarm.v1.types_pb2 import LoginSpec
 
-from agent.images.reference import Reference, parse
+from agent.images.reference import parse
 from agent.images.registry import links
 from agent.images.registry.lookups import Found, Registries, Timeouts
 from agent.images.registry.sources import PullSource
@@ -117,7 +118,7 @@ def basic(user: str, password: str) -> str:
 async def look_up(
     *images: str, logins: dict[str, tuple[str, str]] | None = None, registries: Registries | None = None
 ) -> Found:
-    async def find_login(reference: Reference) -> LoginSpec | None:
+    async def find_login(reference: ImageReference) -> LoginSpec | None:
         username, password = (logins or {}).get(reference.registry, ("", ""))
         return LoginSpec(username=username, password=password) if username else None
 

@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 from swarm.basics.errors import InternalError, ResourceExhausted, SwarmError
 from swarm.identity.peers import TlsFiles
+from swarm.specs.images.references import ImageReference
 
 from agent.host import mounting
-from agent.images.reference import Reference
 from agent.images.storage.buildah import Buildah
 from tests.support.agents.fakes import ONE_PERCENT_FREE
 from tests.support.waiting import until
 
-DEFAULT = Reference("registry.test", "web", "1", "")
+DEFAULT = ImageReference("registry.test", "web", "1", "")
 
 
 @pytest.fixture
