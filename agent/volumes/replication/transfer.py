@@ -34,6 +34,7 @@ from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 from agent.volumes import file_lists
 from agent.volumes.blocks.patches import Patches
 from agent.volumes.copies import CopyStore
+from agent.volumes.inventory import is_empty
 from agent.volumes.replication import rsync
 from agent.volumes.replication.patching import apply_patches
 
@@ -311,7 +312,12 @@ async def receive(
     async with copies.hold(start.volume, interrupt_after=0, is_pass=True):
         try:
             target = await copies.begin(start)
-            huge = await rsync.has_huge_file(target)  # before the response, upon which the sender may freeze containers
+            # The search takes long, and the sender may freeze containers when it gets the response. So search now,
+            # except in the first pass of a round, which freezes nothing and gets the old copy's files only below.
+            is_first_pass = False
+            with contextlib.suppress(OSError):  # rsync reports an unreadable directory
+                is_first_pass = is_empty(target)
+            huge = not is_first_pass and await rsync.has_huge_file(target)
             spares = copies.spares(start.volume)
             comparison = copies.comparison(start.volume)
             yield CopyTransfer(start=start, patch_base=spares.moment, comparison=comparison)
@@ -319,6 +325,8 @@ async def receive(
             receiving = contextlib.AsyncExitStack()
             try:
                 await copies.compare(start.volume, listing.chunks())
+                if is_first_pass:
+                    huge = await rsync.has_huge_file(target)
                 async with contextlib.aclosing(apply_patches(copies, start.volume, target, listing.patches())) as signs:
                     async for sign in signs:
                         yield sign

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from swarm.basics.clock import SystemClock, timestamp
@@ -33,7 +34,7 @@ from agent.volumes.blocks.patches import Baseline
 from agent.volumes.copies import CopyStore
 from agent.volumes.file_lists import write_list
 from agent.volumes.listing import Settled
-from agent.volumes.replication import transfer
+from agent.volumes.replication import rsync, transfer
 from agent.volumes.replication.capture import Limits
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.rounds import copy_round
@@ -129,6 +130,21 @@ async def test_a_copy_has_everything_and_the_next_one_takes_only_the_difference(
     assert (copying.copied / "link").read_text() == "first"
     assert not list((copying.copied / "dir").iterdir())
     assert not (copying.copied.parent.parent / "incoming").exists()
+
+
+@pytest.mark.parametrize("huge", [False, True])
+async def test_each_pass_knows_whether_the_old_copy_has_a_huge_file(copying: Copying, huge: bool) -> None:
+    copying.write("note", "text")
+    await copying.send()
+    with patch.object(rsync, "receiver", wraps=rsync.receiver) as receiver:
+        for directory, complete in (
+            (copying.copied, False),
+            (copying.copies.directory("data") / "incoming/content", True),
+        ):
+            with (directory / "table").open("wb") as table:
+                table.truncate(33 << 30 if huge else 1 << 20)  # only a hole; rsync removes the file without reading it
+            await copying.send(complete=complete)
+    assert [call.kwargs["huge"] for call in receiver.call_args_list] == [huge, huge]
 
 
 @pytest.mark.parametrize("has_copy", [False, True])
