@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from pathlib import Path
 
 from swarm.basics.clock import Clock
@@ -24,18 +24,17 @@ from agent.volumes.store import VolumeStore
 
 FIRST_REPORT = 2.0  # seconds; later reports come less often, because each one counts the files and adds a line
 MAX_REPORT_INTERVAL = 60.0  # seconds
-type KeepAsSnapshot = Callable[
-    [str, str, Path], Awaitable[None]
-]  # takes the name of a volume, that of its snapshot, and the files
+# Takes the name of a volume, the name of its volume snapshot, and the directory with the files.
+type KeepAsSnapshot = Callable[[str, str, Path], Awaitable[None]]
 
 
-async def clone(  # noqa: C901
+async def clone(
     store: VolumeStore, request: CloneVolumesRequest, frozen: Frozen, clock: Clock, keep: KeepAsSnapshot | None = None
 ) -> AsyncGenerator[CloneVolumesResponse]:
     """Creates the requested volumes from other volumes or from backups. Yields the progress, and then the result.
 
     No volume appears before all are complete. A second call replaces what the first one made. With `keep`, the copies
-    become snapshots instead of volumes of a clone. Raises SwarmError."""
+    become volume snapshots instead of volumes of a clone. Raises SwarmError."""
     response = CloneVolumesResponse()
     async with AsyncExitStack() as stack:
         places = {each.name: await stack.enter_async_context(store.scratch()) for each in request.volumes}
@@ -46,40 +45,63 @@ async def clone(  # noqa: C901
         if unshared:
             await _make_room(live[unshared[0]], sum(sizes[name] for name in unshared))
 
-        async def fill() -> None:
+        async def fill_scratch_directories() -> None:
             if live:
                 response.frozen_seconds = await _capture(store, live, frozen, clock)
-            for each in request.volumes:
-                if each.HasField("repository"):
-                    at = (await _restore(each.repository, each.backup_id, places[each.name])).contents_at
-                    if not response.HasField("contents_at") or at.seconds < response.contents_at.seconds:
-                        response.contents_at.CopyFrom(at)
+            if backups := await _restore_backups(request, places):
+                response.contents_at.CopyFrom(min((each.contents_at for each in backups), key=lambda at: at.seconds))
 
-        total, began, filling = sum(sizes.values()), clock.monotonic(), asyncio.create_task(fill())
+        filling = asyncio.create_task(fill_scratch_directories())
         stack.push_async_callback(cancel_and_wait, filling)
-        if total:
-            yield CloneVolumesResponse(copied_bytes=0, size_bytes=total)
-        while True:
-            await asyncio.wait(
-                [filling], timeout=min(max(FIRST_REPORT, (clock.monotonic() - began) / 5), MAX_REPORT_INTERVAL)
-            )
-            if filling.done():
-                break
-            with suppress(DeadlineExceeded):
-                copied = sum(await tree_sizes(list(places.values())))
-                yield CloneVolumesResponse(copied_bytes=copied, size_bytes=total and max(total, copied))
+        async with aclosing(_report_progress(filling, list(places.values()), sum(sizes.values()), clock)) as reports:
+            async for report in reports:
+                yield report
         await filling
-        for each in request.volumes:
-            content = places[each.name] / CONTENT
-            try:
-                if keep is None:
-                    await _install(store, VolumeSpec(name=each.name, labels={STACK_LABEL: request.stack}), content)
-                else:
-                    await keep(each.source, each.name, content)
-            except OSError as error:
-                raise disk_error(error, store.path(each.name)) from error
-            response.size_bytes += await store.size(each.name) or 0
+        response.size_bytes = await _install_all(store, request, places, keep)
     yield response
+
+
+async def _report_progress(
+    filling: asyncio.Task[None], places: list[Path], total: int, clock: Clock
+) -> AsyncGenerator[CloneVolumesResponse]:
+    """Regularly yields how many bytes the directories `places` have, until `filling` is done.
+
+    `total` is the expected number of bytes, or 0 if it is unknown."""
+    began = clock.monotonic()
+    if total:
+        yield CloneVolumesResponse(copied_bytes=0, size_bytes=total)
+    while True:
+        interval = min(max(FIRST_REPORT, (clock.monotonic() - began) / 5), MAX_REPORT_INTERVAL)
+        await asyncio.wait([filling], timeout=interval)
+        if filling.done():
+            return
+        with suppress(DeadlineExceeded):
+            copied = sum(await tree_sizes(places))
+            yield CloneVolumesResponse(copied_bytes=copied, size_bytes=total and max(total, copied))
+
+
+async def _restore_backups(request: CloneVolumesRequest, places: Mapping[str, Path]) -> list[Backup]:
+    """Restores each requested volume that starts from a backup into its directory in `places`. Returns the backups."""
+    from_backups = (each for each in request.volumes if each.HasField("repository"))
+    return [await _restore(each.repository, each.backup_id, places[each.name]) for each in from_backups]
+
+
+async def _install_all(
+    store: VolumeStore, request: CloneVolumesRequest, places: Mapping[str, Path], keep: KeepAsSnapshot | None
+) -> int:
+    """Turns the filled directories `places` into volumes, or with `keep` into volume snapshots. Returns their bytes."""
+    size = 0
+    for each in request.volumes:
+        content = places[each.name] / CONTENT
+        try:
+            if keep is None:
+                await _install(store, VolumeSpec(name=each.name, labels={STACK_LABEL: request.stack}), content)
+            else:
+                await keep(each.source, each.name, content)
+        except OSError as error:
+            raise disk_error(error, store.path(each.name)) from error
+        size += await store.size(each.name) or 0
+    return size
 
 
 async def _make_room(place: Path, needed: int) -> None:
