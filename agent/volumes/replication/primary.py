@@ -8,22 +8,16 @@ the rounds, the copies are compared with the volume (`comparison`).
 
 import asyncio
 import logging
-import secrets
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
-from typing import TYPE_CHECKING, Protocol
 
-import grpc
 from swarm.basics.clock import Clock, duration
-from swarm.basics.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmError
-from swarm.basics.names import AGENT_PORT
+from swarm.basics.errors import SwarmError
 from swarm.concurrency import timers
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.concurrency.pulse import Pulse
 from swarm.host.paths import exists
-from swarm.network.addresses import with_default_port
 from swarm.rules.volume_versions import term_of
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -42,16 +36,10 @@ from agent.volumes.replication.reporting import (
     without_progress,
 )
 from agent.volumes.replication.room import RoomReporter, VolumesToMeasure
+from agent.volumes.replication.sending import MAX_HOLD_BACK, ConnectToPeer, RoundSender
 from agent.volumes.replication.sizes import ReplacedSizes
-from agent.volumes.replication.snapshots import next_copy_metadata
-from agent.volumes.replication.state import NEVER, SHORT_RETRY_DELAY, ReplicationState
+from agent.volumes.replication.state import NEVER, SHORT_RETRY_DELAY, ReplicationState, is_leaving
 from agent.volumes.store import VolumeStore
-
-if TYPE_CHECKING:  # most hosts send no copies
-    from agent.volumes.replication.capture import Quiesce
-    from agent.volumes.replication.rounds import Round
-    from agent.volumes.replication.sets import VolumeInSet
-    from agent.volumes.replication.transfer import CopyTarget
 
 log = logging.getLogger(__name__)
 
@@ -59,13 +47,7 @@ CHECK_INTERVAL = 10.0  # seconds between two scans of this node's volumes and co
 MOVE_CHECK_INTERVAL = 2.0  # the same while a volume moves away
 SCAN_RATE, SCHEDULING_RATE = 120, 1200  # volumes a second, for the reports and for the rounds
 MAX_MOVE_ROUNDS = 4  # at a time, while the tasks still run; a drain may move hundreds of volumes
-SMALL_VOLUME = 1 << 20  # bytes; an idle one moves in a single pass, for which a new container would have to wait
-MAX_HOLD_BACK = 300.0  # seconds for which a slow or failing volume may delay the copies of its set
 CATCH_UP_TIMEOUT = 60.0  # seconds for which a backup or a restored snapshot waits for the copies
-
-
-class ConnectToPeer(Protocol):
-    def __call__(self, peer: dispatcher.NodePeer, patient: bool = False) -> grpc.aio.Channel: ...
 
 
 async def _assume_reachable(_: dispatcher.NodePeer) -> bool:
@@ -98,6 +80,17 @@ class PrimaryVolumes:
         self._reported_contents: Sequence[types.Contents] = ()
         self._room = RoomReporter(self.store, self.clock, self._volumes_to_measure, self.report)
         self._comparisons = Comparisons(self.store, self.clock, self.changed)
+        self._sender = RoundSender(
+            store=self.store,
+            freezer=self.freezer,
+            clock=self.clock,
+            mirror=self.mirror,
+            connect=self.connect,
+            host_name=self.host_name,
+            answers=self.answers,
+            comparisons=self._comparisons,
+            changed=self._changed,
+        )
         self.used, self.missing = self.store.used(), self.store.missing()  # as last reported
         for used in self.used:  # earlier releases wrote no markers
             if not used.by_hand:
@@ -265,7 +258,7 @@ class PrimaryVolumes:
     def _can_activate(self, volume: types.Volume) -> bool:
         """Whether this node has the files that the volume should use, and the volume is not leaving this node."""
         primary, name = volume.home, volume.spec.name
-        if _is_leaving(volume):
+        if is_leaving(volume):
             return False
         if primary.generation == 1 or primary.filled or primary.keeps_own or volume in self.mine():
             return exists(self.store.path(name))
@@ -359,7 +352,7 @@ class PrimaryVolumes:
                 room -= _is_precopy_for_move(volumes)
                 if room < 0 and _is_precopy_for_move(volumes):
                     continue
-                task = group.create_task(self._copy([(each, self._progress[each.id]) for each in volumes]))
+                task = group.create_task(self._sender.run_round([(each, self._progress[each.id]) for each in volumes]))
                 task.add_done_callback(lambda _: self.changed())
                 self._running |= {each.id: task for each in volumes}
             await self._wait(wake_at - now)
@@ -380,7 +373,7 @@ class PrimaryVolumes:
             if not copy_target_ids(volume) or volume.home.conflict:
                 progress.problem, progress.reached, progress.baselines = "", frozenset(), {}
                 continue
-            is_alone = volume.home.HasField("leaving_since") or now >= progress.holds_back_since + MAX_HOLD_BACK
+            is_alone = is_leaving(volume) or now >= progress.holds_back_since + MAX_HOLD_BACK
             key = (volume.copy_set, "") if volume.copy_set and not is_alone else ("", volume.id)
             sets.setdefault(key, []).append(volume)
         return sets.values()
@@ -388,10 +381,8 @@ class PrimaryVolumes:
     def _due(self, volumes: Sequence[types.Volume], now: float) -> float:
         """The monotonic time at which the next round for this group of volumes is due."""
         due = min(self._progress[each.id].due(each) for each in volumes)
-        due = min([due, *(self._comparisons.round_due(each) for each in volumes if not _is_leaving(each))])
-        if due <= now and any(
-            each.home.HasField("leaving_since") and self._has_stopping_tasks(each) for each in volumes
-        ):
+        due = min([due, *(self._comparisons.round_due(each) for each in volumes if not is_leaving(each))])
+        if due <= now and any(is_leaving(each) and self._has_stopping_tasks(each) for each in volumes):
             return now + SHORT_RETRY_DELAY
         return max(due, *(self._progress[each.id].backoff_ends_at(each) for each in volumes))
 
@@ -403,203 +394,7 @@ class PrimaryVolumes:
         users = self.store.users(volume.spec.name)
         return bool(users) and not any(map(self.store.is_standalone, users))
 
-    async def _copy(self, volumes: Sequence[tuple[types.Volume, ReplicationState]]) -> None:
-        """Runs one round of replication for a volume or a copy set, and records the result for each volume."""
-        from agent.volumes.replication.sets import SetRound
-
-        began, set_round = self.clock.monotonic(), secrets.token_hex(8) if len(volumes) > 1 else ""
-        for _, progress in volumes:
-            progress.began = began
-            if not set_round:  # the rest of its set may wait for this round
-                progress.holds_back_since = min(progress.holds_back_since, began)
-        receivers = {id_ for volume, _ in volumes for id_ in _receivers(volume)}
-        members = {each.spec.name: self._member(each, progress, set_round, receivers) for each, progress in volumes}
-        made = SetRound(set_round, members, self._freeze, self.clock, MAX_HOLD_BACK)
-        await made.run()
-        for volume, progress in volumes:
-            name, before = volume.spec.name, progress.problem
-            if isinstance(result := made.results[name], Exception):
-                progress.problem, progress.too_early = str(result), False
-                progress.froze = made.froze or progress.froze
-            else:
-                self._record(volume, progress, members[name].targets, result)
-            # A round that has only waited for other volumes or nodes needs no rest.
-            has_worked = (not set_round or name in made.culprits) if isinstance(result, Exception) else result.ahead
-            progress.note_round(self.clock.monotonic() - began if has_worked and not volume.home.next_node_id else 0.0)
-            is_behind = progress.problem or self.clock.monotonic() >= began + MAX_HOLD_BACK
-            holds_back = name in made.culprits if set_round else is_behind
-            progress.holds_back_since = min(progress.holds_back_since, began) if holds_back else NEVER
-            progress.covered = began
-            if progress.problem and progress.problem != before:
-                log.warning("the volume %s was not copied: %s", name, progress.problem)
-        self.changed()
-        for volume, progress in volumes:
-            if not isinstance(result := made.results[volume.spec.name], Exception):
-                await self._compare(volume, progress, members[volume.spec.name].targets, result)
-
-    async def _compare(
-        self, volume: types.Volume, progress: ReplicationState, targets: Mapping[str, CopyTarget], made: Round
-    ) -> None:
-        """Lets the volume's comparisons recheck their mismatches after the round `made`.
-
-        The check is cancelled as soon as a move or a shutdown needs the next round, because tasks are stopped for
-        that."""
-
-        def is_awaited() -> bool:
-            current = self.mirror().find(types.Volume, volume.id) or volume
-            return _is_leaving(volume) or _is_leaving(current) or progress.began < progress.stopped_at
-
-        if not is_awaited():
-            async with asyncio.TaskGroup() as group:
-                judging = group.create_task(self._comparisons.after_round(volume, targets, made, progress.began))
-                judging.add_done_callback(lambda _: self.changed())
-                await self._changed.wait_until(lambda: judging.done() or is_awaited())
-                judging.cancel()
-
-    def _freeze(self, names: Collection[str]) -> Quiesce:
-        return lambda: self.freezer.frozen(lambda: sorted({user for name in names for user in self.store.users(name)}))
-
-    def _member(
-        self, volume: types.Volume, progress: ReplicationState, set_round: str, receivers: set[str]
-    ) -> VolumeInSet:
-        """Builds the volume's part of a round: its target nodes, and the function that copies it.
-
-        `receivers` are the ids of the nodes that get any volume of this round."""
-        from agent.volumes.replication.sets import VolumeInSet
-        from agent.volumes.replication.transfer import CopyTarget
-
-        primary, peers = volume.home, self.mirror().peers
-        paces = {} if _is_leaving(volume) else {primary.next_node_id: partial(self._pace, volume, progress)}
-        targets = {
-            id_: CopyTarget(
-                _describe_receiver(self.host_name(), peers[id_]),
-                partial(self.connect, peers[id_]),
-                paces.get(id_),
-                why_not_wait=partial(self._why_not_wait, volume, peers[id_], receivers - {id_}),
-            )
-            for id_ in _receivers(volume)
-            if id_ in peers
-        }
-        return VolumeInSet(partial(self._round, volume, progress, targets, set_round), targets)
-
-    async def _why_not_wait(self, volume: types.Volume, peer: dispatcher.NodePeer, others: Collection[str]) -> str:
-        """Returns why a stalled transfer to `peer` should be aborted, or an empty string if it should keep waiting.
-
-        It is aborted only if the peer does not answer, and one of these holds:
-
-        * The move is over, or the peer should no longer get a copy.
-        * Another receiver does answer. A silent peer must not delay stopped tasks, or the `others` that get the same
-          round."""
-        current, peers = self.mirror().find(types.Volume, volume.id) or volume, self.mirror().peers
-        is_move_over = _is_leaving(volume) and current.home.leaving_since != volume.home.leaving_since
-        if is_move_over or peer.node_id not in copy_target_ids(current):
-            return "" if await self.answers(peer) else "does not answer"
-        for other in [peers[id_] for id_ in {*others, *_receivers(current)} - {peer.node_id} if id_ in peers]:
-            # If the gap is in this node's own link, the other one is silent before or afterwards too.
-            if await self.answers(other):
-                return "does not answer" if not await self.answers(peer) and await self.answers(other) else ""
-        return ""
-
-    async def _round(
-        self,
-        volume: types.Volume,
-        progress: ReplicationState,
-        targets: Mapping[str, CopyTarget],
-        set_round: str,
-        freeze: Quiesce,
-    ) -> Round:
-        """Copies one volume to its `targets`, and returns the result. A volume that is leaving is locked against
-        containers meanwhile."""
-        from agent.volumes.blocks.patches import Baseline
-        from agent.volumes.replication.rounds import copy_round
-
-        name, primary, commands = volume.spec.name, volume.home, volume.spec.copies
-        progress.moved = 0
-        if primary.HasField("leaving_since"):
-            # The managers may end the move before this round returns, and that drops its comparison.
-            is_compared = self._comparisons.is_compared(volume)
-            async with self.store.unused(name) as source:
-                start = await self._next_copy_metadata(volume)
-                start.left_at.CopyFrom(primary.leaving_since)
-                made = await copy_round(start, source, targets, nullcontext, self.clock)
-                if is_compared and not made.problems:
-                    await asyncio.to_thread(self.store.history.note_compared, name, start.version)
-                return made
-        progress.size = (await self.store.size(name) or 0) if primary.next_node_id else 0
-        is_brief = 0 < progress.size <= SMALL_VOLUME and not (set_round or volume.copies or primary.rate)
-        if is_brief and not await asyncio.to_thread(self.store.users, name):
-            async with self.store.unused(name) as source:
-                start = await self._next_copy_metadata(volume)
-                return await copy_round(start, source, targets, nullcontext, self.clock, is_unused=True)
-        start = await self._next_copy_metadata(volume)
-        start.set_round = set_round
-        baseline = progress.baselines.get(primary.generation) or Baseline()
-        progress.baselines = {} if commands.before else {primary.generation: baseline}
-        quiesce = (lambda: self.freezer.prepared(self.store.users(name), commands)) if commands.before else freeze
-        return await copy_round(
-            start,
-            self.store.path(name),
-            targets,
-            self._comparisons.quiesce_with_reads(volume, quiesce),
-            self.clock,
-            changing=bool(commands.before),
-            scratch=self.store.scratch,
-            baseline=baseline,
-        )
-
-    def _record(self, volume: types.Volume, progress: ReplicationState, targets: Collection[str], made: Round) -> None:
-        """Stores the result of the round `made` in the volume's replication state, `progress`."""
-        name, primary = volume.spec.name, volume.home
-        is_leaving = primary.HasField("leaving_since")
-        progress.reached = frozenset(targets) - frozenset(made.problems)
-        problem = "; ".join(str(problem) for problem in made.problems.values())
-        if problem != progress.problem and any(isinstance(each, Conflict) for each in made.problems.values()):
-            self.store.history.fork(name)  # or further rounds would carry the position past that of the better copy
-        is_unknown_there = bool(problem) and all(isinstance(each, PermissionDenied) for each in made.problems.values())
-        progress.too_early = is_unknown_there and not (progress.too_early or progress.problem)
-        progress.problem = "" if progress.too_early else problem
-        if unknown := [id_ for id_ in copy_target_ids(volume) if id_ not in self.mirror().peers]:
-            progress.problem = f"the address of node {unknown[0]} is not known yet"
-        progress.froze = made.froze
-        progress.sent_ahead_to = ""
-        if primary.next_node_id in made.ahead and not is_leaving:
-            # A move needs neither the other copies nor a frozen pass, which a busy database may never complete.
-            progress.sent_ahead_to, progress.problem, progress.reached = primary.next_node_id, "", frozenset(targets)
-        if is_leaving and not (problem or progress.problem):
-            progress.settled.CopyFrom(primary.leaving_since)
-
-    async def _next_copy_metadata(self, volume: types.Volume) -> About:
-        """The metadata for the copies of the next round. Raises OSError."""
-        label = await next_copy_metadata(self.store, volume.spec.name, self.freezer)
-        label.generation = volume.home.generation
-        return label
-
-    async def _pace(self, volume: types.Volume, progress: ReplicationState, size: int) -> None:
-        """Counts the bytes of a move and limits their rate. Raises FailedPrecondition if the move was cancelled."""
-        current = self.mirror().find(types.Volume, volume.id)
-        if current is None or volume.home.next_node_id not in copy_target_ids(current):
-            raise FailedPrecondition("the move was given up")
-        progress.moved += size
-        if current.home.rate and not current.home.HasField("leaving_since"):
-            await asyncio.sleep(size / current.home.rate)
-
-
-def _is_leaving(volume: types.Volume) -> bool:
-    return volume.home.HasField("leaving_since")
-
 
 def _is_precopy_for_move(volumes: Sequence[types.Volume]) -> bool:
     """Whether these volumes are copied only to prepare a move, and no stopped task waits for that copy yet."""
-    return all(each.home.next_node_id and not each.copies and not _is_leaving(each) for each in volumes)
-
-
-def _receivers(volume: types.Volume) -> Sequence[str]:
-    """The ids of the nodes that get the volume's next round.
-
-    In the last step of a move, that is only the destination, so that the stopped tasks do not wait for other copies."""
-    return [volume.home.next_node_id] if _is_leaving(volume) and volume.home.next_node_id else copy_target_ids(volume)
-
-
-def _describe_receiver(sender: str, peer: dispatcher.NodePeer) -> str:
-    """The name of a copy's receiver in error messages: `node w1 (w2 → 10.0.0.1:7946)`."""
-    return f"node {peer.name} ({sender} → {with_default_port(peer.address, peer.agent_port or AGENT_PORT)})"
+    return all(each.home.next_node_id and not each.copies and not is_leaving(each) for each in volumes)

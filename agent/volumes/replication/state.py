@@ -24,6 +24,11 @@ SHORT_RETRY_DELAY = 1.0  # seconds after a round that another node refused becau
 NEVER = float("inf")
 
 
+def is_leaving(volume: types.Volume) -> bool:
+    """Whether the volume is in the last step of leaving its primary node: its tasks stop, and one more round follows."""
+    return volume.home.HasField("leaving_since")
+
+
 @dataclass
 class ReplicationState:
     """The replication state of one volume. Times are monotonic."""
@@ -49,14 +54,14 @@ class ReplicationState:
         """The monotonic time at which the volume's next round of replication is due. NEVER if it needs none, -NEVER if
         it is due now."""
         targets = frozenset(copy_target_ids(volume))
-        is_settled = volume.home.HasField("leaving_since") and volume.home.leaving_since == self.settled
+        is_settled = is_leaving(volume) and volume.home.leaving_since == self.settled
         if not targets or is_settled or volume.home.conflict:
             return NEVER
         if self.began < self.stopped_at:
             return -NEVER
         if self.too_early or self.problem:
             return self.backoff_ends_at(volume)
-        if volume.home.HasField("leaving_since") or not targets <= self.reached or self.began < self.wanted_at:
+        if is_leaving(volume) or not targets <= self.reached or self.began < self.wanted_at:
             return -NEVER
         return self.began + max([seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL, *self.cycles[-1:]])
 

@@ -24,6 +24,7 @@ from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.generations import activate
 from agent.volumes.replication.pacing import ScanPace
 from agent.volumes.replication.primary import CHECK_INTERVAL, PrimaryVolumes
+from agent.volumes.replication.sending import RoundSender
 from agent.volumes.store import SwarmHooks, VolumeStore
 from tests.support.agents.fakes import FakeRuntime
 from tests.support.waiting import until
@@ -327,9 +328,9 @@ async def test_only_a_pass_that_delays_nothing_waits_for_a_silent_node(
 ) -> None:
     data = types.Volume(id="v", home={"node_id": "n1"}, copies=[{"node_id": each} for each in copies])
     mirror = Mock(find=lambda *_: data, peers={id_: dispatcher.NodePeer(node_id=id_) for id_ in ("n2", "n3")})
-    primaries = PrimaryVolumes(Mock(used=list), Mock(), Mock(), "n1", lambda: mirror, Mock(), Mock(), Mock())
-    primaries.answers = lambda peer: asyncio.sleep(0, peer.node_id in answering)
-    assert (await primaries._why_not_wait(data, mirror.peers["n2"], ()) == "") == waits
+    answers = AsyncMock(side_effect=lambda peer: peer.node_id in answering)
+    sender = RoundSender(Mock(), Mock(), Mock(), lambda: mirror, Mock(), Mock(), answers, Mock(), Mock())
+    assert (await sender._why_not_wait(data, mirror.peers["n2"], ()) == "") == waits
 
 
 @pytest.mark.parametrize(("size", "users", "is_unused"), [(100, [], True), (100, ["t1"], False), (2 << 20, [], False)])

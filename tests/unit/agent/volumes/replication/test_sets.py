@@ -14,8 +14,9 @@ from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Directories
 from agent.volumes.replication import rounds, sets
-from agent.volumes.replication.primary import MAX_HOLD_BACK, PrimaryVolumes
+from agent.volumes.replication.primary import PrimaryVolumes
 from agent.volumes.replication.room import RoomReporter
+from agent.volumes.replication.sending import MAX_HOLD_BACK
 from agent.volumes.store import SwarmHooks, VolumeStore
 from tests.support.agents.fakes import FakeRuntime
 
