@@ -238,7 +238,7 @@ class Container:
 
         found = await self.retry("waiting for its exit failed", exited)
         self._on(Event.EXITED)
-        loss = self._backends.volumes.plugins.loss_of(self.id)
+        loss = self._backends.volumes.plugins.describe_lost_mount(self.id)
         return replace(found, reason=loss) if loss and not found.before_boot else found
 
     def health_monitor(self, check: settings.HealthCheck, *, known_healthy: bool) -> HealthMonitor:
@@ -291,7 +291,7 @@ class Container:
         Like `release`, it works in any state, also after a crash, and can be repeated after an error."""
         await _all_of(self._runtime.delete(self.id), self._backends.networks[self.owner].detach(self.id))
         self._backends.volumes.stop_writing(self.id)
-        await self._backends.volumes.plugins.let_go(self.id)
+        await self._backends.volumes.plugins.release_mounts(self.id)
         self._on(Event.CLEANED_UP)
         self.needs_clean_up = False
         self.output_complete.set()

@@ -283,7 +283,7 @@ async def create_process(launch: Launch) -> None:
     async with launch.slot:
         with pinned_subpaths(wanted.mounts, launch.paths.volumes, backends.volumes.subpaths(launch.id)) as mounts:
             launch.notices += await backends.runtime.create(replace(wanted, mounts=mounts))
-    if loss := backends.volumes.plugins.loss_of(launch.id):  # it may have got the empty mount point
+    if loss := backends.volumes.plugins.describe_lost_mount(launch.id):  # it may have got the empty mount point
         raise FailedPrecondition(loss)
 
 

@@ -97,7 +97,7 @@ async def _check_data(member: JoinedNode, *, force: bool) -> None:
     if force:
         return
     try:
-        reason = await member.session.why_not_leave(await asyncio.to_thread(member.volumes.without_files))
+        reason = await member.session.why_not_leave(await asyncio.to_thread(member.volumes.empty_data_volumes))
     except SwarmError as error:
         log.warning("leaving although no manager has said whether other nodes have this node's volumes: %s", error)
     else:
@@ -173,7 +173,7 @@ async def _report_empty_volumes(member: JoinedNode) -> None:
     """Reports the empty volumes to the managers, and waits briefly until they let the node leave.
 
     A volume is reported as empty only while no task uses it. Without this last report, `node rm` would need --force."""
-    used = await asyncio.to_thread(member.volumes.used)
+    used = await asyncio.to_thread(member.volumes.data_volumes)
     if not any(each.empty for each in used):
         return
     member.primaries.used = used

@@ -130,7 +130,7 @@ class JoinedNode:
         self._leases: Leases = Leases(
             self._options.run,
             self._options.state / "logs" / "guard.log",
-            volumes=lambda: self.primaries.mine(),  # noqa: PLW0108 – the volumes and tasks are created next
+            volumes=lambda: self.primaries.volumes_in_use_here(),  # noqa: PLW0108 – the volumes and tasks are created next
             tasks=lambda: self.tasks.lease_needs(),  # noqa: PLW0108
             users=self.volumes.all_users,
             parent_of=self._cgroup_parent,
@@ -169,7 +169,7 @@ class JoinedNode:
             answers=lambda peer: answers(self._agent_address(peer), DEAD_PEER_TIMEOUT),
             report=self.session.describe,
             host_name=lambda: self._options.hostname,
-            is_leased=self._leases.holds,
+            is_leased=self._leases.has_lease,
         )
         self._discarder = Discarder(self.volumes, parts.clock)
         self._volume_reporter = VolumeReporter(self.volumes, self.session.report_volumes)
@@ -228,7 +228,7 @@ class JoinedNode:
         if self._own_addresses:
             await self._retry_step(self._own_addresses.check, OSError)
         await self._retry_step(self.host.read_routes, SwarmError)
-        await self.volumes.copies.recover()
+        await self.volumes.copies.finish_interrupted_set()
         if self._parts.memory is not None:
             await asyncio.to_thread(self._parts.memory.begin)
         hooks = SwarmHooks(
@@ -254,7 +254,7 @@ class JoinedNode:
                 group.create_task(supervisor.run(self._loops(), fatal=(NodeRemoved,)))
         finally:
             await self.tasks.close()
-            await self._leases.tidy()
+            await self._leases.refresh_guard()
             await self.assigned.written()
 
     def _loops(self) -> dict[str, Loop]:
@@ -477,7 +477,7 @@ class JoinedNode:
 
     def _apply_tasks(self, mirror: Mirror) -> None:
         self.tasks.apply(mirror, is_confirmed=self.assigned.is_confirmed)
-        self.primaries.assigned()
+        self.primaries.on_new_assignments()
         self._team_limits.assigned.beat()
         self.kept_images.assigned()
         self.firewall.changed()
@@ -534,7 +534,7 @@ class JoinedNode:
         return self._leases.request()
 
     async def leases(self, response: dispatcher.Leases) -> bool:
-        return await self._leases.answered(response)
+        return await self._leases.record_response(response)
 
     def _cgroup_parent(self, container_id: str) -> str:
         owner = self._parts.engine.backends.directories.owner_of(container_id)

@@ -64,7 +64,7 @@ class NodeVolumesService(NodeVolumesServicer):
         try:
             users = await self.users(list(named)) if named else dispatcher.VolumeUsers()
         except SwarmError:
-            response.unconfirmed.extend(filter(self.volumes.has_served_tasks, named))
+            response.unconfirmed.extend(filter(self.volumes.was_used_by_task, named))
             return
         for use in users.uses:
             named[use.volume].services.append(use.service)
@@ -72,7 +72,7 @@ class NodeVolumesService(NodeVolumesServicer):
             named[name].newest = True
 
     async def Find(self, request: node.FindNodeVolumeRequest, context: Any) -> node.FindNodeVolumeResponse:
-        found = await asyncio.to_thread(self.volumes.knows, _checked(request.name))
+        found = await asyncio.to_thread(self.volumes.has_trace_of, _checked(request.name))
         is_empty = found and await asyncio.to_thread(self.volumes.has_no_files, request.name, request.subpath)
         return node.FindNodeVolumeResponse(found=found, is_empty=is_empty)
 
@@ -181,9 +181,9 @@ class NodeVolumesService(NodeVolumesServicer):
     ) -> AsyncGenerator[control.VolumeTransfer]:
         """Unpacks the whole archive first and then replaces the volume, so an incomplete archive changes nothing."""
         volumes = self.volumes
-        async with volumes.at_rest(_checked(start.name)), volumes.scratch() as directory:
+        async with volumes.lock_unused_local(_checked(start.name)), volumes.scratch() as directory:
             size = await _fetch(start, requests, directory)
-            kept = await volumes.change(self._replace, start.name, directory / CONTENT, ())
+            kept = await volumes.change_on_disk(self._replace, start.name, directory / CONTENT, ())
         yield control.VolumeTransfer(end=size, aside=kept)
 
     async def _restore_staged(
@@ -205,8 +205,8 @@ class NodeVolumesService(NodeVolumesServicer):
             # Otherwise the first task on a new primary node would supersede the restored contents.
             if volume.spec.name == name:
                 await activate(volumes, volume, volume.home.node_id, self.clock)
-            async with volumes.at_rest(name):
-                kept = await volumes.change(self._replace, name, content, restored)
+            async with volumes.lock_unused_local(name):
+                kept = await volumes.change_on_disk(self._replace, name, content, restored)
         yield control.VolumeTransfer(end=size, aside=kept)
 
     def _replace(self, name: str, content: Path, backups: Sequence[control.Backup]) -> str:
@@ -215,13 +215,15 @@ class NodeVolumesService(NodeVolumesServicer):
         `backups`: the restored one and the latest, if the volume continues their history."""
         volumes, kept = self.volumes, ""
         try:
-            volumes.note_restore(name, content)
+            volumes.record_if_restored_empty(name, content)
             if exists(volumes.path(name)) and not is_empty(volumes.path(name)):
                 kept = superseded_name(volumes, name, self.clock.wall())
-                volumes.displace(name, content, kept)
+                volumes.replace_keeping_old(name, content, kept)
             else:
                 volumes.replace(name, content)
-            volumes.history.restored(name, volume_versions.of_latest(backups[:1]), volume_versions.of_latest(backups))
+            volumes.history.record_restore(
+                name, volume_versions.of_latest(backups[:1]), volume_versions.of_latest(backups)
+            )
         except OSError as error:
             raise disk_error(error, volumes.path(name)) from error
         return kept

@@ -240,7 +240,7 @@ class AnonymousVolumes:
         volume.writes = self._settled[target] = writes
         if writes != noted:
             with suppress(OSError):  # a full disk must not keep the status from saying it
-                await store.change(store.add_labels, name, {WRITES_LABEL: str(writes)})
+                await store.change_on_disk(store.add_labels, name, {WRITES_LABEL: str(writes)})
 
     async def _rename_to_keep(self, task: types.Task, target: str, own: _TemporaryVolume) -> None:
         store = self._store
@@ -253,7 +253,7 @@ class AnonymousVolumes:
             name = lasting_name(task, target)
             store.record_use(task.id, name, writes=True)  # first, or a prune could take it
         async with store.locked([own.name, name]):
-            await store.change(store.rename, own.name, name)
+            await store.change_on_disk(store.rename, own.name, name)
         if own.has_image_files:
             self._known[target].set_aside_name = name
         else:

@@ -48,11 +48,11 @@ async def restore_set_aside_volumes(
             {IMAGE_FILES_LABEL: "true", TAKEN_BACK_LABEL: ""} if new == volume.name else {}
         )
         try:
-            async with store.unused(name) as path:
+            async with store.lock_unused(name) as path:
                 if exists(path) and not exists(store.path(new)):
                     await store.expected.discard(name)
-                    await store.change(store.add_labels, name, labels)
-                    await store.change(store.rename, name, new)
+                    await store.change_on_disk(store.add_labels, name, labels)
+                    await store.change_on_disk(store.rename, name, new)
         except OSError as error:
             raise ResourceExhausted(f"the volume {name} cannot be taken back: {error}") from error
 

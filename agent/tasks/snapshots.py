@@ -51,7 +51,7 @@ class ReleaseSnapshots:
             try:
                 async with asyncio.timeout(None if task.upgrade.is_undeclared else TIMEOUT) as deadline:
                     for name in self._snapshots.values():
-                        await locks.enter_async_context(self._store.activation_lock(name))
+                        await locks.enter_async_context(self._store.lock_for_choosing_files(name))
                     await self._take_missing(task, lambda: _wait_with_deadline_paused(deadline, wait_for_turn))
             except TimeoutError:
                 self._skip_snapshots(

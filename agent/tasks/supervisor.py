@@ -246,7 +246,7 @@ class TaskSupervisor:
             )
 
         try:
-            await self._backends.volumes.remove_shared(lasting)
+            await self._backends.volumes.remove_sidecar_volumes(lasting)
         except (SwarmError, OSError) as error:
             log.warning("the shared volumes of an earlier task stay for now: %s", error)
             return False

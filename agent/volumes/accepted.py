@@ -33,7 +33,7 @@ class AcceptedOptions:
         """Records that a mount with the options of `wanted` may use the volume `existing`."""
         if self.has(wanted, existing):
             return
-        digests = {*self._digests(wanted.name), _digest(wanted, existing)}
+        digests = {*self._read_digests(wanted.name), _digest_of_options(wanted, existing)}
         try:
             durable.write_atomically(self._file(wanted.name), "\n".join(sorted(digests)).encode())
         except OSError as error:
@@ -42,21 +42,21 @@ class AcceptedOptions:
 
     def has(self, wanted: VolumeSpec, existing: VolumeSpec) -> bool:
         """Whether a mount with the options of `wanted` may use the volume `existing`."""
-        return _digest(wanted, existing) in self._digests(wanted.name)
+        return _digest_of_options(wanted, existing) in self._read_digests(wanted.name)
 
     def forget(self, name: str) -> None:
         """Forgets the options of a volume. Raises OSError."""
         self._unstored.pop(name, None)
         self._file(name).unlink(missing_ok=True)
 
-    def _digests(self, name: str) -> set[str]:
+    def _read_digests(self, name: str) -> set[str]:
         return {*text_or_empty(self._file(name)).split(), *self._unstored.get(name, ())}
 
     def _file(self, name: str) -> Path:
         return self._directory / f".{name}.accepted"
 
 
-def _digest(wanted: VolumeSpec, existing: VolumeSpec) -> str:
+def _digest_of_options(wanted: VolumeSpec, existing: VolumeSpec) -> str:
     """The digest of the plugin and options of both the mount and the existing volume.
 
     It covers the volume too, because a release of feature level 10 keeps the file of digests if it creates the volume

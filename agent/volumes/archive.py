@@ -23,11 +23,11 @@ _KEEP = ("--numeric-owner", "--acls", "--xattrs", "--xattrs-include=*")
 
 async def pack(directory: Path) -> AsyncGenerator[bytes]:
     """The archive of a directory's content. Raises InternalError if a file cannot be read."""
-    async with _tar("--create", "--sparse", *_KEEP, "--directory", str(directory), ".") as tar:
+    async with _run_tar("--create", "--sparse", *_KEEP, "--directory", str(directory), ".") as tar:
         assert tar.process.stdout is not None
         while chunk := await tar.process.stdout.read(CHUNK_BYTES):
             yield chunk
-        failure = await tar.failure()
+        failure = await tar.wait_for_error()
     if failure:
         raise InternalError(f"the volume cannot be read: {failure}")
 
@@ -36,7 +36,9 @@ async def unpack(chunks: AsyncIterator[bytes], directory: Path) -> int:
     """Unpacks an archive into an empty directory. Returns the archive's size. Raises InvalidArgument (invalid or
     truncated archive), ResourceExhausted (disk full)."""
     size, last = 0, b""
-    async with _tar("--extract", "--same-permissions", "--same-owner", *_KEEP, "--directory", str(directory)) as tar:
+    async with _run_tar(
+        "--extract", "--same-permissions", "--same-owner", *_KEEP, "--directory", str(directory)
+    ) as tar:
         stdin = tar.process.stdin
         assert stdin is not None
         with contextlib.suppress(ConnectionError):  # tar exited early; its stderr has the reason
@@ -46,7 +48,7 @@ async def unpack(chunks: AsyncIterator[bytes], directory: Path) -> int:
                 stdin.write(chunk)
                 await stdin.drain()
         stdin.close()
-        failure = await tar.failure()
+        failure = await tar.wait_for_error()
     # tar names no cause if it wrote a part of a block, and a full disk may have lost its stderr.
     if failure and (any(words in failure for words in DISK_FULL) or shutil.disk_usage(directory).free < CHUNK_BYTES):
         raise ResourceExhausted("the disk of this node is full; the volume was left as it was")
@@ -64,11 +66,11 @@ async def unpack(chunks: AsyncIterator[bytes], directory: Path) -> int:
 
 
 @dataclass(frozen=True)
-class _Tar:
+class _TarProcess:
     process: asyncio.subprocess.Process
     errors: IO[bytes]  # a file, because tar would block on an unread pipe
 
-    async def failure(self) -> str:
+    async def wait_for_error(self) -> str:
         """Waits until tar exits. Returns its error message, which is empty if it succeeded."""
         if await self.process.wait() == 0:
             return ""
@@ -78,7 +80,7 @@ class _Tar:
 
 
 @contextlib.asynccontextmanager
-async def _tar(*arguments: str) -> AsyncIterator[_Tar]:
+async def _run_tar(*arguments: str) -> AsyncIterator[_TarProcess]:
     pipe = asyncio.subprocess.PIPE
     with tempfile.TemporaryFile() as errors:
         try:
@@ -88,6 +90,6 @@ async def _tar(*arguments: str) -> AsyncIterator[_Tar]:
         except FileNotFoundError as error:
             raise missing_program("tar") from error
         try:
-            yield _Tar(process, errors)
+            yield _TarProcess(process, errors)
         finally:
             await kill_group(process)

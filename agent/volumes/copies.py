@@ -60,7 +60,7 @@ class CopyStore:
     """This node's copies of volumes whose primary node is another one.
 
     A *pass* is one run of rsync that updates the incoming copy. "The caller holds the volume" means that the caller is
-    inside `hold`."""
+    inside `locked`."""
 
     def __init__(self, volumes: Path) -> None:
         self._directory = volumes / ".copies"
@@ -76,7 +76,7 @@ class CopyStore:
         self._sessions: dict[str, str] = {}  # see `ComparisonRecord.session`
         self._completing, self._completing_lock = volumes / ".copies-completing", asyncio.Lock()
 
-    def held(self) -> Sequence[About]:
+    def all_metadata(self) -> Sequence[About]:
         """The metadata of this node's complete copies, sorted by volume."""
         found = (read_about(place / "complete" / _ABOUT) for place in sorted(self._directory.glob("*")))
         return [about for about in found if about is not None]
@@ -101,26 +101,26 @@ class CopyStore:
         bytes."""
         found = []
         for name in await asyncio.to_thread(self.names):
-            about = self.complete(name) or About()
+            about = self.metadata(name) or About()
             size = await self.size(name) if sizes else None
             found.append(StoredCopy(name=name, size_bytes=size, volume_id=about.volume_id, generation=about.generation))
         return found
 
-    def complete(self, volume: str) -> About | None:
+    def metadata(self, volume: str) -> About | None:
         """The metadata of a volume's complete copy. None if there is none."""
         return read_about(self._directory / volume / "complete" / _ABOUT)
 
-    def content(self, volume: str) -> Path:
+    def complete_directory(self, volume: str) -> Path:
         """The directory with the files of the complete copy. A later transfer may remove them, unless the caller is
-        inside `hold`."""
+        inside `locked`."""
         return self._directory / volume / "complete" / _CONTENT
 
-    def trees(self, volume: str) -> list[Path]:
+    def file_trees(self, volume: str) -> list[Path]:
         """The directories with the files of the complete copy and of the incoming copy. Those that do not exist are
         left out."""
-        return list(filter(exists, (self.content(volume), self._directory / volume / "incoming" / _CONTENT)))
+        return list(filter(exists, (self.complete_directory(volume), self._directory / volume / "incoming" / _CONTENT)))
 
-    def comparison(self, volume: str) -> ComparisonRecord:
+    def comparison_record(self, volume: str) -> ComparisonRecord:
         """The stored progress and result of comparing this copy with the volume, byte by byte.
 
         If no comparison has begun, only the record's `session` is set."""
@@ -134,18 +134,18 @@ class CopyStore:
         """Stores the record of a copy's comparison. Raises OSError, also if the copy was removed."""
         durable.write_atomically(self._directory / volume / _COMPARISON, record.SerializeToString())
 
-    def earlier(self, volume: str) -> Sequence[tuple[About, Path]]:
+    def earlier_copies(self, volume: str) -> Sequence[tuple[About, Path]]:
         """The retained copies that are older than the complete one, newest first, each with the directory of its files.
 
-        A later transfer may remove them, unless the caller is inside `hold`. They share files with other copies through
+        A later transfer may remove them, unless the caller is inside `locked`. They share files with other copies through
         hard links. So never write to them or move them into a volume: copy them."""
-        if not exists(self.content(volume)):  # it became a volume, whose writes change the shared files
+        if not exists(self.complete_directory(volume)):  # it became a volume, whose writes change the shared files
             return []
         places = (place for _, place in sorted(self._earlier_directories(volume).items(), reverse=True))
         return [(about, place / _CONTENT) for place in places if (about := read_about(place / _ABOUT)) is not None]
 
     @asynccontextmanager
-    async def hold(
+    async def locked(
         self, volume: str, *, interrupt_after: float = 2 * LOCK_TIMEOUT, is_pass: bool = False
     ) -> AsyncIterator[None]:
         """Locks the copies of the volume while the block runs. Raises Unavailable if that takes longer than
@@ -154,7 +154,7 @@ class CopyStore:
         An rsync pass takes the lock with `is_pass`, and may wait long for a sender that is dead. So if a pass has the
         lock, this call cancels that pass after `interrupt_after` seconds, unless the call has timed out by then."""
         lock = self._locks.setdefault(volume, asyncio.Lock())
-        interrupting = asyncio.get_running_loop().call_later(interrupt_after, self._interrupt, volume)
+        interrupting = asyncio.get_running_loop().call_later(interrupt_after, self._cancel_pass, volume)
         try:
             async with asyncio.timeout(LOCK_TIMEOUT):
                 await lock.acquire()
@@ -169,14 +169,14 @@ class CopyStore:
             self._passes.pop(volume, None)
             lock.release()
 
-    def _interrupt(self, volume: str) -> None:
+    def _cancel_pass(self, volume: str) -> None:
         if task := self._passes.pop(volume, None):
             task.cancel()
 
-    async def begin(self, start: About) -> Path:
+    async def begin_pass(self, start: About) -> Path:
         """Prepares the incoming copy for an rsync pass, and returns the directory that rsync writes to.
 
-        The caller is inside `hold`. Raises SwarmError."""
+        The caller is inside `locked`. Raises SwarmError."""
         begun = self._moments.pop(start.volume, "")
         self._waiting.pop(start.volume, None)
         if start.HasField("contents_at") and start.moment not in ("", begun):
@@ -186,35 +186,37 @@ class CopyStore:
         incoming = self._directory / start.volume / "incoming"
         before = read_about(incoming / _ABOUT)
         # Also if a pass stopped while it linked the files or removed an older copy.
-        if before is None or before.HasField("contents_at") or not await self._resume(start.volume):
+        if before is None or before.HasField("contents_at") or not await self._resume_incoming(start.volume):
             await _remove_copy(incoming)
             self._unverified.discard(start.volume)
-            if (self.complete(start.volume) or About()).moment != self.spares(start.volume).moment:
-                self.spares(start.volume).moment = ""
+            if (self.metadata(start.volume) or About()).moment != self.spare_files(start.volume).moment:
+                self.spare_files(start.volume).moment = ""
         self._trusted.add(start.volume)
         self._interrupted.add(start.volume)
-        if not exists(self.content(start.volume)):
+        if not exists(self.complete_directory(start.volume)):
             await remove_tree(incoming.with_name(_EARLIER))
         try:
             incoming.parent.mkdir(parents=True, exist_ok=True)
-            await run_shielded(asyncio.to_thread(self.spares(start.volume).tidy))
-            await self.free_space(start.volume)
+            await run_shielded(asyncio.to_thread(self.spare_files(start.volume).remove_unneeded))
+            await self.writable_bytes(start.volume)
             (incoming / _CONTENT).mkdir(parents=True, exist_ok=True, mode=0o700)
         except OSError as error:
             raise disk_error(error, incoming.parent) from error
         return incoming / _CONTENT
 
-    async def _resume(self, volume: str) -> bool:
+    async def _resume_incoming(self, volume: str) -> bool:
         """Prepares the files of an unfinished incoming copy for another rsync pass. Returns False if they cannot be
         used."""
         if volume in self._trusted and volume not in self._interrupted:
             return True
         incoming = self._directory / volume / "incoming" / _CONTENT
         self._unverified.add(volume)
-        self.spares(volume).moment = ""  # so that rsync leaves no file out
+        self.spare_files(volume).moment = ""  # so that rsync leaves no file out
         try:
             if volume not in self._trusted:
-                await run_shielded(asyncio.to_thread(unfinished.mark_unverified, incoming, self.content(volume)))
+                await run_shielded(
+                    asyncio.to_thread(unfinished.mark_unverified, incoming, self.complete_directory(volume))
+                )
                 self._trusted.add(volume)
             await unfinished.keep_partial_files(incoming)
         except (OSError, SwarmError) as error:
@@ -223,9 +225,9 @@ class CopyStore:
             return False
         return True
 
-    def spares(self, volume: str) -> Spares:
+    def spare_files(self, volume: str) -> Spares:
         """The older versions of the volume's large files, which are reused as the targets of patches. The caller is
-        inside `hold`."""
+        inside `locked`."""
         from agent.volumes.blocks.spares import Spares
 
         return self._spares.setdefault(volume, Spares(self._directory / volume / _SPARES))
@@ -238,13 +240,13 @@ class CopyStore:
             raise Unavailable(f"a new copy of the volume {volume} waits for the rest of its set")
         await remove_tree(self._directory / volume / _SPARES)
 
-    async def free_space(self, volume: str) -> float:
+    async def writable_bytes(self, volume: str) -> float:
         """Returns how many bytes rsync may write before it reaches the space that is reserved on the disk.
 
         If the disk is low on space, it first removes earlier copies. Raises ResourceExhausted if no space is left. The
-        caller is inside `hold`."""
+        caller is inside `locked`."""
         place = self._directory / volume
-        await self._prune_earlier(volume)
+        await self._prune_if_low_on_space(volume)
         if room := _free_bytes(place, 1):
             return room
         raise ResourceExhausted(f"the disk of {place} is full")
@@ -254,14 +256,14 @@ class CopyStore:
         self._moments.pop(volume, None)
         await _remove_copy(self._directory / volume / "incoming")
 
-    async def compare(self, volume: str, chunks: AsyncIterator[bytes]) -> None:
+    async def receive_file_list(self, volume: str, chunks: AsyncIterator[bytes]) -> None:
         """Receives the sender's file list, and marks the files that have changed since the last list, so that rsync
         checks them.
 
         A new incoming copy starts as hard links to the complete copy. Call this before rsync looks at any file. The
-        caller is inside `hold`. Raises SwarmError."""
+        caller is inside `locked`. Raises SwarmError."""
         place = self._directory / volume
-        new, incoming, complete = place / "versions.new", place / "incoming", self.content(volume)
+        new, incoming, complete = place / "versions.new", place / "incoming", self.complete_directory(volume)
         try:
             if not exists(incoming / _ABOUT):
                 if exists(complete):  # not rsync's --link-dest, which follows symbolic links out of the volume
@@ -272,14 +274,14 @@ class CopyStore:
                     listing.write(file_lists.decompress_chunk(chunk))
             await file_lists.apply_new_list(new, place / "versions", [incoming / _CONTENT, complete])
         except (OSError, CommandFailed) as error:
-            await self.free_space(volume)  # raises a clear error if the cause is a full disk
+            await self.writable_bytes(volume)  # raises a clear error if the cause is a full disk
             raise disk_error(error, place) from error
 
-    async def finish(self, start: About, *, partial: bool = False) -> None:
+    async def finish_pass(self, start: About, *, partial: bool = False) -> None:
         """Records a successful rsync pass. The last pass of a round makes the incoming copy the complete one.
 
         If the volume belongs to a copy set, its new copy waits for `complete_together` instead. The caller is inside
-        `hold`.
+        `locked`.
 
         A `partial` pass has sent only changed files. Raises Conflict if the copy then lacks a file that the sender
         listed, or has an outdated one. Also raises other SwarmErrors."""
@@ -295,16 +297,16 @@ class CopyStore:
             if partial:
                 await file_lists.prune_and_verify_tree(place / "versions", place / "incoming" / _CONTENT)
             if start.set_round:
-                await self._sync(start.volume)  # now, because the sender does not wait long for the completion
+                await self._sync_incoming(start.volume)  # now, because the sender does not wait long for the completion
                 self._waiting[start.volume] = start
                 return
             size = await self._write_metadata_and_sync(start)
-            await run_shielded(asyncio.to_thread(self._exchange, [start.volume]))
+            await run_shielded(asyncio.to_thread(self._make_incoming_complete, [start.volume]))
         except OSError as error:
             raise disk_error(error, place) from error
         await self._clean_up_replaced_copy(start, size)
 
-    def waiting(self, volume: str, set_round: str) -> About:
+    def copy_waiting_for_set(self, volume: str, set_round: str) -> About:
         """The metadata of a copy that has arrived in the round `set_round`, and waits for the other volumes of its copy
         set.
 
@@ -320,8 +322,8 @@ class CopyStore:
         names = sorted(set(request.volumes))
         async with AsyncExitStack() as stack:
             for name in names:
-                await stack.enter_async_context(self.hold(name))
-            starts = [self.waiting(name, request.set_round) for name in names]
+                await stack.enter_async_context(self.locked(name))
+            starts = [self.copy_waiting_for_set(name, request.set_round) for name in names]
             for start in starts:
                 del self._waiting[start.volume]
                 if start.volume in request.frozen:
@@ -330,26 +332,28 @@ class CopyStore:
                 sizes = [await self._write_metadata_and_sync(start) for start in starts]
                 async with self._completing_lock:
                     await asyncio.to_thread(durable.write_atomically, self._completing, request.set_round.encode())
-                    await asyncio.to_thread(self._exchange_set)
+                    await asyncio.to_thread(self._make_set_complete)
             except OSError as error:
                 raise disk_error(error, self._directory) from error
             for start, size in zip(starts, sizes, strict=True):
                 await self._clean_up_replaced_copy(start, size)
 
-    async def recover(self) -> None:
+    async def finish_interrupted_set(self) -> None:
         """Finishes a `complete_together` that a power cut has interrupted.
 
         Call this before the copies are reported, used or changed."""
         try:
             if exists(self._completing):
-                await asyncio.to_thread(self._exchange_set)
+                await asyncio.to_thread(self._make_set_complete)
         except OSError as error:
             log.warning("the copies of a set may show different moments until its next round: %s", error)
 
-    def _exchange_set(self) -> None:
+    def _make_set_complete(self) -> None:
         set_round = self._completing.read_bytes().decode()
         incoming = {name: read_about(self._directory / name / "incoming" / _ABOUT) for name in self.names()}
-        self._exchange([name for name, about in incoming.items() if about and about.set_round == set_round])
+        self._make_incoming_complete(
+            [name for name, about in incoming.items() if about and about.set_round == set_round]
+        )
         self._completing.unlink()
 
     async def _write_metadata_and_sync(self, start: About) -> int:
@@ -357,11 +361,11 @@ class CopyStore:
         OSError."""
         incoming = self._directory / start.volume / "incoming"
         await run_shielded(asyncio.to_thread(write_about, incoming / _ABOUT, start))
-        size = await _size(incoming)
-        await self._sync(start.volume)
+        size = await _size_of_copy(incoming)
+        await self._sync_incoming(start.volume)
         return size
 
-    async def _sync(self, volume: str) -> None:
+    async def _sync_incoming(self, volume: str) -> None:
         """Syncs the incoming copy to disk.
 
         Linux reports a lost write only once. So after a failure, the next pass verifies the files again."""
@@ -369,7 +373,7 @@ class CopyStore:
         await durable.sync_file_system(self._directory / volume / "incoming")
         self._trusted.add(volume)
 
-    def _exchange(self, volumes: Sequence[str]) -> None:
+    def _make_incoming_complete(self, volumes: Sequence[str]) -> None:
         """Makes `incoming` the complete copy of each volume. Raises OSError."""
         places = [self._directory / name for name in volumes]
         for place in places:
@@ -388,14 +392,14 @@ class CopyStore:
         except OSError as error:
             log.warning("no earlier copy of the volume %s was kept: %s", new.volume, error)
         await _remove_copy(replaced)
-        await self._prune_earlier(new.volume)
+        await self._prune_if_low_on_space(new.volume)
 
     async def _keep_as_earlier_copy(self, new: About, replaced: Path, new_size: int) -> None:
         """Adds a copy to the earlier ones, and removes those that are no longer needed. Raises OSError."""
         about, now = read_about(replaced / _ABOUT), seconds_of(new.contents_at)
         if about is None or not exists(replaced / _CONTENT):
             return
-        size, directory = await _size(replaced), replaced.with_name(_EARLIER)
+        size, directory = await _size_of_copy(replaced), replaced.with_name(_EARLIER)
         number = max((each.number for each in self._earlier_directories(new.volume)), default=0) + 1
         directory.mkdir(exist_ok=True)
         replaced.rename(directory / f"{number}_{size if new_size < size * SHRINK_THRESHOLD else 0}_{now:.0f}")
@@ -412,7 +416,7 @@ class CopyStore:
                 found[EarlierCopy(number, seconds_of(about.contents_at), size, replaced_at)] = place
         return found
 
-    async def _prune_earlier(self, held: str) -> None:
+    async def _prune_if_low_on_space(self, held: str) -> None:
         """Removes earlier copies while the disk is low on space.
 
         It begins with the volume `held`, whose lock the caller has. It skips other volumes whose copies are locked."""
@@ -436,13 +440,13 @@ class CopyStore:
 
     async def remove(self, volume: str) -> int:
         """Removes all copies of a volume. Returns how many bytes they had. Raises Unavailable."""
-        async with self.hold(volume, interrupt_after=0):
+        async with self.locked(volume, interrupt_after=0):
             size = await self.size(volume) if exists(self._directory / volume) else 0
-            await self.forget(volume)
+            await self.remove_while_locked(volume)
         return size or 0
 
-    async def forget(self, volume: str) -> None:
-        """Removes all copies of a volume. Unlike with `remove`, the caller is inside `hold` already."""
+    async def remove_while_locked(self, volume: str) -> None:
+        """Removes all copies of a volume. Unlike with `remove`, the caller is inside `locked` already."""
         self._moments.pop(volume, None)
         self._spares.pop(volume, None)
         self._sessions.pop(volume, None)
@@ -459,7 +463,7 @@ def _free_bytes(place: Path, reserves: int) -> float:
     return max(0, disk.f_bavail * disk.f_frsize - IN_FLIGHT - reserves * reserve(disk))
 
 
-async def _size(copy: Path) -> int:
+async def _size_of_copy(copy: Path) -> int:
     """The size of a finished copy in bytes. Each name adds 4 KiB, so that empty files have a size too.
 
     Raises OSError or SwarmError."""

@@ -66,17 +66,21 @@ class Discarder:
         """Yields the names of the volumes to remove now. Reads files.
 
         The caller removes each volume before it asks for the next, because that may free enough space."""
-        yield from filter(self._is_unused, sorted(self._discarded))
+        yield from filter(self._is_unused_anonymous_volume, sorted(self._discarded))
         for each in sorted(self._set_aside, key=lambda each: (each.binds, seconds_of(each.since))):
             name, has_expired = each.volume.name, self._clock.wall() >= seconds_of(each.since) + SET_ASIDE_FOR
-            if each in self._set_aside and (has_expired or self._is_still_low_on_space(name)) and self._is_unused(name):
+            if (
+                each in self._set_aside
+                and (has_expired or self._is_still_low_on_space(name))
+                and self._is_unused_anonymous_volume(name)
+            ):
                 log.info(
                     "removing the volume %s: %s", name, "its time is over" if has_expired else "its disk runs short"
                 )
                 yield name
 
-    def _is_unused(self, name: str) -> bool:
-        return bool(owner_of_anonymous(name)) and self._store.knows(name) and not self._store.users(name)
+    def _is_unused_anonymous_volume(self, name: str) -> bool:
+        return bool(owner_of_anonymous(name)) and self._store.has_trace_of(name) and not self._store.users(name)
 
     def _is_still_low_on_space(self, name: str) -> bool:
         """Whether the volume's disk is low on space, even after this call has emptied the trash."""

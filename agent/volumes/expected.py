@@ -40,7 +40,7 @@ class ExpectedVolumes:
         """The sorted names of the expected volumes that are not `present`."""
         return sorted({path.name for path in self._directory.glob("*")}.difference(present))
 
-    def check_new(self, name: str, node_id: str) -> None:
+    def check_not_lost(self, name: str, node_id: str) -> None:
         """Raises FailedPrecondition if a volume that is about to be created should be on the node already. `node_id`
         is empty outside of a swarm."""
         if name in self:

@@ -144,7 +144,7 @@ async def apply_new_list(new: Path, last: Path, trees: Sequence[Path]) -> None:
 
 
 def _shift_times_of_changed_files(changes: Path, trees: Sequence[Path]) -> None:
-    for record in _records(changes):
+    for record in _read_records(changes):
         time, _, name = record.partition(" ")[2].partition(" ")
         for tree in trees:
             path = f"{tree}/{name}"
@@ -168,7 +168,7 @@ async def prune_and_verify_tree(listing: Path, tree: Path) -> None:
     try:
         words = "/bin/sh", "-c", _DIFFERENCES, "sh", listing.name, tree.absolute(), differences.name
         await run(words, timeout=TIMEOUT, env={"LC_ALL": "C"}, cwd=listing.parent)
-        for directory in await asyncio.to_thread(_remove_files, differences, tree):
+        for directory in await asyncio.to_thread(_remove_unlisted_files, differences, tree):
             with suppress(FileNotFoundError):  # it was in another one
                 status = directory.parent.lstat()
                 await remove_tree(directory)
@@ -178,15 +178,15 @@ async def prune_and_verify_tree(listing: Path, tree: Path) -> None:
             path.unlink()
 
 
-def _remove_files(differences: Path, tree: Path) -> list[Path]:
+def _remove_unlisted_files(differences: Path, tree: Path) -> list[Path]:
     """Removes the files that only `tree` has, and returns the directories that only `tree` has.
 
     `differences` is the output of `comm`, which indents these records. Raises Conflict if any other record is in it."""
-    for record in _records(differences):
+    for record in _read_records(differences):
         if not record.startswith("\t"):
             raise Conflict(f"the copy lacks the current {record.partition(' ')[2]!r}")
     directories = []
-    for record in _records(differences):
+    for record in _read_records(differences):
         kind, _, name = record[1:].partition(" ")
         if kind == "d":
             directories.append(tree / name)
@@ -197,6 +197,6 @@ def _remove_files(differences: Path, tree: Path) -> list[Path]:
     return directories
 
 
-def _records(listing: Path) -> Iterator[str]:
+def _read_records(listing: Path) -> Iterator[str]:
     with listing.open("rb") as stream:
         yield from map(os.fsdecode, records(stream.fileno()))

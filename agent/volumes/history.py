@@ -48,12 +48,12 @@ class VersionHistory:
         It comes from memory, so never modify it."""
         return [about for file, about in self._stored.all().items() if file.startswith(".")]
 
-    def read_again(self) -> None:
+    def reload(self) -> None:
         """Reloads the cache behind `all` from the disk, because other programs may have changed the files."""
         self._stored.clear()
         self.all()
 
-    def reported(self, name: str, about: About, *, in_use: bool) -> Contents:
+    def version_report(self, name: str, about: About, *, in_use: bool) -> Contents:
         """Builds the report of a volume's version for the managers.
 
         Reports are rare, and a volume in use must never seem older than its copies. So its position is reported as
@@ -66,7 +66,7 @@ class VersionHistory:
         return report
 
     @contextmanager
-    def changing(self, name: str) -> Iterator[About]:
+    def edit_metadata(self, name: str) -> Iterator[About]:
         """Yields the volume's metadata, which may be blank. Writes it afterwards if it has changed."""
         with self._lock:
             about = self.read(name) or About()
@@ -79,66 +79,66 @@ class VersionHistory:
             finally:
                 self._stored.forget(self._file(name).name)
 
-    def ensure(self, name: str) -> None:
+    def ensure_version(self, name: str) -> None:
         """Gives the volume a first version, if it has neither a version nor an id from the managers."""
-        with self.changing(name) as about:
+        with self.edit_metadata(name) as about:
             if not about.volume_id and not volume_versions.has_version(about):
-                self._advance(name, about)
+                self._advance_version(name, about)
 
     def advance_before_writes(self, name: str) -> None:
         """Advances the volume's version. Call this before a container starts that may write to the volume.
 
         A volume that never had a primary node only gets its first version."""
-        with self.changing(name) as about:
+        with self.edit_metadata(name) as about:
             if about.volume_id or not about.version.branches:
-                self._advance(name, about)
+                self._advance_version(name, about)
 
     def version_for_copy(self, name: str, *, in_use: bool) -> About:
         """Returns the metadata, with the version, that a copy or a backup gets. Call this before the files are read.
 
         If the volume is `in_use`, its version advances both before and after. So the result is newer than all earlier
         copies, and older than the volume."""
-        with self.changing(name) as about:
+        with self.edit_metadata(name) as about:
             if in_use or not about.version.branches:
-                self._advance(name, about)
+                self._advance_version(name, about)
             label = About(volume=name, volume_id=about.volume_id, generation=about.generation, version=about.version)
             if in_use:
-                self._advance(name, about)
+                self._advance_version(name, about)
             return label
 
-    def restored(self, name: str, backup: Contents | None, latest: Contents | None) -> None:
+    def record_restore(self, name: str, backup: Contents | None, latest: Contents | None) -> None:
         """Advances the version after a restore, and starts a new branch for it.
 
         The new version includes the writes of `backup`, the restored backup. It also supersedes `latest`, the newest
         backup, because the operator has chosen `backup` instead."""
-        with self.changing(name) as about:
+        with self.edit_metadata(name) as about:
             self._ensure_term(about)
             if backup is not None:
                 about.version.CopyFrom(volume_versions.merged(about.version, backup.version))
             if latest is not None:
                 about.version.CopyFrom(volume_versions.superseding(about.version, [latest.version.term]))
-            self.fork(name)
-            self._advance(name, about)
+            self.start_new_branch(name)
+            self._advance_version(name, about)
 
     def supersede(self, name: str, terms: Sequence[Term]) -> None:
         """Records that this volume, which has no primary node, replaces all contents whose versions have one of these
         `terms`.
 
         A term names the decision, such as a move or a promotion, that put those contents into use."""
-        with self.changing(name) as about:
+        with self.edit_metadata(name) as about:
             if not all(volume_versions.supersedes(about.version, term) for term in terms):
                 own = Term(series=self._new_id(), number=1)
                 about.version.CopyFrom(volume_versions.in_term(about.version, own, terms))
 
-    def note_compared(self, name: str, version: ContentsVersion) -> None:
+    def mark_as_compared(self, name: str, version: ContentsVersion) -> None:
         """Records that a comparison has found this volume's files intact in the contents that replaced it.
 
         It does nothing if the volume no longer has this `version`. The next write clears the mark."""
-        with self.changing(name) as about:
+        with self.edit_metadata(name) as about:
             if about.version.branches and about.version.branches == version.branches:
                 about.compared = True
 
-    def fork(self, name: str) -> None:
+    def start_new_branch(self, name: str) -> None:
         """Makes the volume's next version start a new branch, so that it cannot repeat a version that exists
         elsewhere."""
         self._tips.pop(name, None)
@@ -149,7 +149,7 @@ class VersionHistory:
         self._stored.forget(self._file(name).name)
         self._tips.pop(name, None)
 
-    def _advance(self, name: str, about: About) -> None:
+    def _advance_version(self, name: str, about: About) -> None:
         self._ensure_term(about)
         about.compared = False
         about.version.CopyFrom(

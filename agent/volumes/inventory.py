@@ -74,10 +74,10 @@ class VolumeInventory(VolumeUses):
         It is not if a file server, a plugin or a path of the host has its files."""
         return is_directory(self._spec(name))
 
-    def has_served_tasks(self, name: str) -> bool:
+    def was_used_by_task(self, name: str) -> bool:
         return is_named(name) and exists(self._used_file(name))
 
-    def used(self) -> list[types.UsedVolume]:
+    def data_volumes(self) -> list[types.UsedVolume]:
         """Describes the named volumes that store data on this node, the most recently used first. Reads files.
 
         Caches are left out, and so are volumes whose files are on a file server, in a plugin or at a host path."""
@@ -95,9 +95,9 @@ class VolumeInventory(VolumeUses):
                     found.append(used)
         return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)
 
-    def without_files(self) -> list[str]:
+    def empty_data_volumes(self) -> list[str]:
         """The names of the named data volumes that are empty at this moment, even if tasks use them. Reads files."""
-        return [each.name for each in self.used() if is_empty(self.path(each.name))]
+        return [each.name for each in self.data_volumes() if is_empty(self.path(each.name))]
 
     def has_no_files(self, name: str, subpath: str = "") -> bool:
         """Whether the volume is a plain directory of this node that is empty, or has nothing at `subpath`. Reads
@@ -107,7 +107,7 @@ class VolumeInventory(VolumeUses):
             return self.is_directory(name) and (is_empty(path) or (bool(subpath) and has_nothing_at(path, subpath)))
         return False
 
-    def differing_files(self, name: str) -> list[str]:
+    def volumes_with_differing_files(self, name: str) -> list[str]:
         """The names of the volumes `NAME.before-TIME` that keep files in which this node's copy differed from the
         volume.
 
@@ -187,7 +187,7 @@ class VolumeInventory(VolumeUses):
     def _restored_marker(self, name: str) -> Path:
         return self._directory / f".{name}.restored-empty"
 
-    def _written_at(self, name: str) -> float:
+    def _estimate_last_use(self, name: str) -> float:
         """Estimates when the volume was last used: the recorded time, or the ctime of a file if that is later."""
         newest, root = 0.0, self.path(name)
         with suppress(OSError):  # another container may remove files meanwhile
@@ -196,7 +196,7 @@ class VolumeInventory(VolumeUses):
                 newest = max(newest, path.lstat().st_ctime)
         return newest
 
-    def _touch(self, name: str, at: float | None = None) -> None:
+    def _record_time_of_use(self, name: str, at: float | None = None) -> None:
         """Records that a task or a restore used the volume, by default now. The scheduler places new services by this time."""
         if _REPORTED.fullmatch(name):
             with suppress(OSError):  # a full disk must not keep a container from stopping

@@ -104,7 +104,7 @@ class Leases:
     def _tasks_needing_lease(self) -> set[str]:
         return {id_ for id_, needs in self._tasks().items() if needs}
 
-    async def answered(self, response: dispatcher.Leases) -> bool:
+    async def record_response(self, response: dispatcher.Leases) -> bool:
         """Records the leases that the managers have granted. Returns whether they refused to renew a lease that is
         still valid.
 
@@ -113,7 +113,7 @@ class Leases:
         if sent is None:
             return False
         self._asked = {number: at for number, at in self._asked.items() if number > response.request}
-        has_first = not all(map(self.holds, response.volume_ids))
+        has_first = not all(map(self.has_lease, response.volume_ids))
         granted = {*response.volume_ids, *response.task_ids}
         self._leased_tasks.update(response.task_ids)
         for id_ in granted:
@@ -124,7 +124,7 @@ class Leases:
             self._on_first()
         return any(self._until.get(id_, 0.0) > self._now() for id_ in self._needed_lease_ids() - granted)
 
-    def holds(self, volume_id: str) -> bool:
+    def has_lease(self, volume_id: str) -> bool:
         """Whether this node has got a lease for the volume. Its containers are then killed when that lease expires."""
         return volume_id in self._until
 
@@ -138,7 +138,7 @@ class Leases:
             return
         if volume.home.keeps_lease and volume.home.HasField("leaving_since"):  # the lease is only for those that stop
             raise NoLease(f"the volume {name} is moving to another node")
-        await self._admit(volume.id, f"use the volume {name}, which could be in use elsewhere")
+        await self._wait_for_lease(volume.id, f"use the volume {name}, which could be in use elsewhere")
 
     async def wait_for_task(self, task_id: str) -> None:
         """Waits without a timeout until the task has its lease."""
@@ -148,9 +148,9 @@ class Leases:
         """Waits until the task has its lease. Raises NoLease after a timeout.
 
         Call this before the container of a task starts that needs a lease."""
-        await self._admit(task_id, "run the task, which could be running elsewhere")
+        await self._wait_for_lease(task_id, "run the task, which could be running elsewhere")
 
-    async def _admit(self, id_: str, purpose: str) -> None:
+    async def _wait_for_lease(self, id_: str, purpose: str) -> None:
         if not await self._granted.wait_until(lambda: self._lasts_long_enough(id_), self._admit_timeout):
             raise NoLease(f"the managers do not confirm that this node may {purpose}")
         await self._update_guard()
@@ -164,7 +164,7 @@ class Leases:
         async with first_failure() as group:
             group.create_task(self._stand_in_for_guard())
             while True:
-                await self.tidy()
+                await self.refresh_guard()
                 await self._listed.wait_until(lambda: guard.read(self._run))
                 await sleep_about(CLEANUP_INTERVAL)
 
@@ -174,7 +174,7 @@ class Leases:
             await guard.guard(self._run)
             self._guard_failed.clear()
 
-    async def tidy(self) -> None:
+    async def refresh_guard(self) -> None:
         if guard.read(self._run):
             await self._update_guard()
 

@@ -134,7 +134,7 @@ def records(descriptor: int) -> Iterator[bytes]:
         yield from found
 
 
-def _list(root: str, settled: Settled) -> Iterator[bytes]:
+def _list_records(root: str, settled: Settled) -> Iterator[bytes]:
     """Yields a record for the root and for everything below it.
 
     A file that vanishes meanwhile is left out. Its directory then has a new ctime."""
@@ -147,7 +147,7 @@ def _list(root: str, settled: Settled) -> Iterator[bytes]:
 type _EntriesByDirectory = dict[bytes, list[tuple[bytes, int, int]]]  # directory → name, inode and ctime of its entries
 
 
-def _load_share(descriptor: int, index: int, shares: int) -> _EntriesByDirectory:
+def _load_part_of_list(descriptor: int, index: int, shares: int) -> _EntriesByDirectory:
     """Loads part number `index` of a file list that is divided into `shares` equal parts, one for each process."""
     known: _EntriesByDirectory = {}
     for number, each in enumerate(records(descriptor)):
@@ -186,9 +186,9 @@ def main(command: str, root: str, descriptor: str, *arguments: str) -> None:
       and then so many bytes: the paths that have changed or are gone. The root is `.` there."""
     if command == "list":
         with open(f"/proc/self/fd/{descriptor}", "wb") as listing:  # noqa: PTH123
-            listing.writelines(_list(root, Settled(float(arguments[0]), frozenset(map(int, arguments[1:])))))
+            listing.writelines(_list_records(root, Settled(float(arguments[0]), frozenset(map(int, arguments[1:])))))
         return
-    known = _load_share(int(descriptor), *map(int, arguments))
+    known = _load_part_of_list(int(descriptor), *map(int, arguments))
     for _ in sys.stdin:
         paths = b"".join(_find_changed_paths(root, known))
         sys.stdout.buffer.write(b"%d\n%b" % (len(paths), paths))

@@ -88,10 +88,10 @@ async def mount(options: Mapping[str, str], target: Path, timeout: float = MOUNT
 def fstab_line(options: Mapping[str, str], target: Path) -> str:
     """The line of an fstab that mounts a volume."""
     words = (options["device"], str(target), options["type"], options.get("o") or "defaults", "0", "0")
-    return " ".join(map(_escaped, words)) + "\n"
+    return " ".join(map(_escape_for_fstab, words)) + "\n"
 
 
-def _escaped(word: str) -> str:
+def _escape_for_fstab(word: str) -> str:
     return "".join(f"\\{ord(character):03o}" if character in " \t\n\\#" else character for character in word)
 
 

@@ -33,7 +33,7 @@ def limit_size(directory: Path, limit: int) -> int | None:
     with suppress(OSError), _opened(directory) as root:
         project = _FIRST_PROJECT + os.fstat(root).st_ino % _FIRST_PROJECT
         _quotactl(root, _SET_QUOTA, project, _QUOTA.pack(-(-limit // 1024), *[0] * 7, _HAS_BLOCK_LIMITS))
-        if limit and _attributes(root)[3] != project:
+        if limit and _read_attributes(root)[3] != project:
             _assign_tree_to_project(root, project)
         used: int = _QUOTA.unpack(_quotactl(root, _GET_QUOTA, project, bytes(_QUOTA.size)))[2]
         return used
@@ -55,13 +55,13 @@ def _assign_tree_to_project(root: int, project: int) -> None:
 
 
 def _assign_to_project(file: int, project: int) -> None:
-    flags, extent_size, extents, _, copy_size = _attributes(file)
+    flags, extent_size, extents, _, copy_size = _read_attributes(file)
     if stat.S_ISDIR(os.fstat(file).st_mode):
         flags |= _INHERITS_PROJECT
     fcntl.ioctl(file, _SET_ATTRIBUTES, _ATTRIBUTES.pack(flags, extent_size, extents, project, copy_size))
 
 
-def _attributes(file: int) -> tuple[int, ...]:
+def _read_attributes(file: int) -> tuple[int, ...]:
     return _ATTRIBUTES.unpack(fcntl.ioctl(file, _GET_ATTRIBUTES, bytes(_ATTRIBUTES.size)))
 
 

@@ -24,7 +24,7 @@ PAUSE = 1.0  # seconds between two lists at least, because changes come in burst
 async def list_volumes(volumes: VolumeStore, *, sizes: bool) -> ListNodeVolumesResponse:
     """The node's volumes and copies."""
     response = ListNodeVolumesResponse(volumes=await volumes.listed(sizes=sizes))
-    for about in await asyncio.to_thread(volumes.copies.held):
+    for about in await asyncio.to_thread(volumes.copies.all_metadata):
         response.copies[about.volume_id].contents_at.CopyFrom(about.contents_at)
     response.stored_copies.extend(await volumes.copies.listed(sizes=sizes))
     for copy in response.stored_copies:

@@ -36,14 +36,14 @@ def await_writes(directory: Path, began_before: float, direct_since: float) -> f
         with suppress(*_OUT_OF_REACH):
             if ctime >= began_before:
                 continue
-            if ctime > direct_since and _flags(link) & os.O_DIRECT:
+            if ctime > direct_since and _open_flags(link) & os.O_DIRECT:
                 direct.add(inode)
             else:
-                _await_lock(link)
+                _wait_for_inode_lock(link)
     return frozenset(direct)
 
 
-class _SharedScans:
+class _OpenFileScanner:
     """Scans /proc for open files. Threads that arrive during a scan share the next one, because a drain copies many
     volumes at once."""
 
@@ -62,7 +62,7 @@ class _SharedScans:
             return found[device]
 
 
-_SCANS = _SharedScans()
+_SCANS = _OpenFileScanner()
 
 
 def _open_files(device: int) -> Iterator[_OpenFile]:
@@ -70,7 +70,7 @@ def _open_files(device: int) -> Iterator[_OpenFile]:
 
     Unlike `stat`, `statx` can do without asking the file servers of other files, which may hang."""
     status = ctypes.create_string_buffer(_STATX.size)
-    for link in _descriptors():
+    for link in _descriptor_links():
         if libc.statx(_AT_FDCWD, link, _AT_STATX_DONT_SYNC, _STATX_BASIC_STATS, status) == 0:
             mode, inode, seconds, nanoseconds, major, minor = _STATX.unpack(status)
             if stat.S_ISREG(mode) and os.makedev(major, minor) == device:
@@ -79,7 +79,7 @@ def _open_files(device: int) -> Iterator[_OpenFile]:
                         yield Path(os.fsdecode(link)), inode, seconds + nanoseconds * 1e-9
 
 
-def _descriptors() -> Iterator[bytes]:
+def _descriptor_links() -> Iterator[bytes]:
     """The links in /proc to the open files of all processes. They are no `Path`, because making thousands of those is slow."""
     for process in filter(bytes.isdigit, os.listdir(b"/proc")):  # noqa: PTH208
         directory = b"/proc/%b/fd/" % process
@@ -87,12 +87,12 @@ def _descriptors() -> Iterator[bytes]:
             yield from [directory + number for number in os.listdir(directory)]  # noqa: PTH208
 
 
-def _flags(link: Path) -> int:
+def _open_flags(link: Path) -> int:
     words = (link.parent.with_name("fdinfo") / link.name).read_bytes().split()
     return int(words[words.index(b"flags:") + 1], 8)
 
 
-def _await_lock(file: Path) -> None:
+def _wait_for_inode_lock(file: Path) -> None:
     """Waits for the writes that hold the file's lock.
 
     Changes nothing: Linux takes the inode's lock before it finds that no attribute can have this name."""

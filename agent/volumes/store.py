@@ -135,7 +135,7 @@ class VolumeStore(VolumeInventory):
         async with self._lock(spec.name):
             try:
                 if writes:
-                    await asyncio.to_thread(self._check_writer, container_id, spec)
+                    await asyncio.to_thread(self._check_may_write, container_id, spec)
                 await asyncio.to_thread(self.record_use, container_id, spec.name, writes=writes)
                 if self.sole_users.get(spec.name) != container_id:
                     self.sole_users.pop(spec.name, None)
@@ -158,7 +158,7 @@ class VolumeStore(VolumeInventory):
                     await asyncio.to_thread(self.history.advance_before_writes, spec.name)
                 self._provided.add(container_id)
                 if not self.is_standalone(container_id):
-                    self._touch(spec.name)
+                    self._record_time_of_use(spec.name)
                     self._mark_as_expected(spec.name)
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be prepared: {error}") from error
@@ -191,7 +191,7 @@ class VolumeStore(VolumeInventory):
                     return False
                 spec, has_files = self._spec(name), not is_empty(image)
                 if has_files:
-                    self._check_writer(container_id, spec)
+                    self._check_may_write(container_id, spec)
                     if self._has_version(name):
                         self.history.advance_before_writes(name)
                 declared = (self.swarm.declared(name) or types.Volume()).spec
@@ -199,14 +199,16 @@ class VolumeStore(VolumeInventory):
                 fill_subpath(image, target, owner if is_directory(spec) else None)
                 return has_files
 
-        may_hang = not (subpath or self.is_directory(name))  # its file server may be gone, and `change` never gives up
+        may_hang = not (
+            subpath or self.is_directory(name)
+        )  # its file server may be gone, and `change_on_disk` never gives up
         if may_hang and not await in_own_thread(partial(is_empty, self.path(name)), CHECK_TIMEOUT):
             return
         async with self._lock(name):
-            if await self.change(fill):
+            if await self.change_on_disk(fill):
                 await durable.sync_file_system(self.path(name))
 
-    def note_restore(self, name: str, content: Path) -> None:
+    def record_if_restored_empty(self, name: str, content: Path) -> None:
         """Records whether a restore leaves the volume empty.
 
         Call this before a restored directory replaces the volume. Raises OSError."""
@@ -215,20 +217,20 @@ class VolumeStore(VolumeInventory):
         else:
             self._restored_marker(name).unlink(missing_ok=True)
 
-    def own(self) -> Sequence[About]:
+    def metadata_of_own_volumes(self) -> Sequence[About]:
         """The metadata of the volumes whose primary node is or was this one."""
         names = set(self._names())
         return [about for about in self.history.all() if about.volume_id and about.volume in names]
 
-    def contents(self) -> list[types.Contents]:
+    def version_reports(self) -> list[types.Contents]:
         """Reports the versions of this node's volumes and copies, for the managers. Reads files.
 
         Volumes without a primary node come last."""
         names = set(self._names())
         known = [about for about in self.history.all() if about.volume in names]
         users = self.all_users() if known else {}
-        found = [summary(about.volume, about) for about in self.copies.held()]
-        found += [self.history.reported(about.volume, about, in_use=about.volume in users) for about in known]
+        found = [summary(about.volume, about) for about in self.copies.all_metadata()]
+        found += [self.history.version_report(about.volume, about, in_use=about.volume in users) for about in known]
         return sorted(found, key=lambda each: not each.volume_id)
 
     def is_single_writer(self, name: str, *specs: types.VolumeSpec) -> bool:
@@ -239,15 +241,15 @@ class VolumeStore(VolumeInventory):
         declared = self.swarm.declared(name)
         return is_single_writer(*specs, self._spec(name) if declared is None else declared.spec)
 
-    def has_provided(self, container_id: str) -> bool:
+    def has_provided_volumes_to(self, container_id: str) -> bool:
         """Whether the container got its volumes from this process."""
         return container_id in self._provided
 
-    def missing(self) -> list[str]:
+    def lost_volumes(self) -> list[str]:
         """The volumes that tasks have used here, and whose files are gone. Reads files."""
         return self.expected.missing(self._names())
 
-    def activation_lock(self, name: str) -> asyncio.Lock:
+    def lock_for_choosing_files(self, name: str) -> asyncio.Lock:
         """The lock to hold while choosing which files become the volume: this node's copy, its own files, or none."""
         return self._lock(f".{name}")
 
@@ -260,7 +262,7 @@ class VolumeStore(VolumeInventory):
 
         It also removes the container's anonymous volumes, except those that sidecars mount too."""
         release_subpaths(self.subpaths(container_id))  # an earlier agent process may have been killed meanwhile
-        await self.plugins.let_go(container_id)
+        await self.plugins.release_mounts(container_id)
         used = await asyncio.to_thread(self.used_by, container_id)
         self.stop_using(container_id)
         for name in used:
@@ -268,7 +270,9 @@ class VolumeStore(VolumeInventory):
                 if not self.is_standalone(container_id):
                     # The task of an earlier process may have exited long ago, as in a power cut.
                     is_recent = container_id in self._provided or not is_directory(self._spec(name))
-                    self._touch(name, None if is_recent else await asyncio.to_thread(self._written_at, name))
+                    self._record_time_of_use(
+                        name, None if is_recent else await asyncio.to_thread(self._estimate_last_use, name)
+                    )
                 if not self.users(name):
                     await self._unmount(name)
             self.swarm.changed()
@@ -284,7 +288,7 @@ class VolumeStore(VolumeInventory):
             each for each in names if each.startswith(f"anonymous.{container_id}.") and f".{SHARED_PREFIX}" not in each
         ]
 
-    async def remove_shared(self, lasting: Callable[[], Container[str]]) -> None:
+    async def remove_sidecar_volumes(self, lasting: Callable[[], Container[str]]) -> None:
         """Removes the unused anonymous volumes that a task shared with its sidecars.
 
         `lasting` returns the ids of the pods whose volumes must stay."""
@@ -322,7 +326,7 @@ class VolumeStore(VolumeInventory):
             made.users.extend(self.users(spec.name))
             return made
 
-    def knows(self, name: str) -> bool:
+    def has_trace_of(self, name: str) -> bool:
         """Whether this node has any trace of the volume: its files, a copy, a record about it, or a container that uses
         it."""
         has_files = exists(self.path(name)) or name in self.copies.names()
@@ -335,7 +339,7 @@ class VolumeStore(VolumeInventory):
 
         With `counts`, it returns the number of bytes removed, and the space is free when it returns. With `force`, the
         node forgets a plugin's volume even if the plugin fails. Raises NotFound, InUse, FailedPrecondition."""
-        async with self.unused(name) as path:
+        async with self.lock_unused(name) as path:
             driver = self.plugin_of(name) or "local"
             await self._remove_from_plugin(name, force=force)
             had_copy = not keep_copy and name in self.copies.names()
@@ -367,7 +371,7 @@ class VolumeStore(VolumeInventory):
             return size
 
     @asynccontextmanager
-    async def unused(self, name: str) -> AsyncIterator[Path]:
+    async def lock_unused(self, name: str) -> AsyncIterator[Path]:
         """Locks a volume that no container uses, and yields its directory. Containers that start meanwhile wait.
 
         It first waits a while for stopping tasks. Raises InUse if a container still uses the volume."""
@@ -384,7 +388,7 @@ class VolumeStore(VolumeInventory):
                 raise InUse(f"the volume {name} is used on this node by {', '.join(users)}; stop these tasks first")
             yield self.path(name)
 
-    def local(self, name: str) -> Path:
+    def local_directory(self, name: str) -> Path:
         """The volume's directory. Raises NotFound, or FailedPrecondition if a plugin or a mounted device stores its
         files."""
         if name not in self._names():
@@ -393,11 +397,11 @@ class VolumeStore(VolumeInventory):
         return self.path(name)
 
     @asynccontextmanager
-    async def at_rest(self, name: str) -> AsyncIterator[Path]:
+    async def lock_unused_local(self, name: str) -> AsyncIterator[Path]:
         """Locks an unused volume whose files are stored on this node, and yields its directory.
 
         Raises InUse if a container uses it, and FailedPrecondition if a plugin or a mounted device stores its files."""
-        async with self.unused(name) as path:
+        async with self.lock_unused(name) as path:
             self._check_stored_locally(name)
             yield path
 
@@ -430,11 +434,11 @@ class VolumeStore(VolumeInventory):
                 await stack.enter_async_context(self._lock(name))
             yield
 
-    async def change[**P, T](self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def change_on_disk[**P, T](self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Runs `work`, which changes volumes on the disk, in a thread. Then it triggers a new report of this node's
         volumes.
 
-        `work` is `replace`, `rename`, `keep`, or a function that calls them. It runs to its end even if the caller is
+        `work` is `replace`, `rename`, `keep_as_volume`, or a function that calls them. It runs to its end even if the caller is
         cancelled."""
         try:
             return await run_shielded(asyncio.to_thread(work, *args, **kwargs))
@@ -444,15 +448,17 @@ class VolumeStore(VolumeInventory):
     def replace(
         self, name: str, content: Path, spec: types.VolumeSpec | None = None, used_at: float | None = None
     ) -> None:
-        """Replaces a volume with the synced directory `content`, in one step. The caller holds the volume with `at_rest`.
-        Afterwards, the old content is in `content`. `spec` is for a new volume. `used_at` is now by default."""
+        """Replaces a volume's files with the synced directory `content`, in one step. The old files end up in `content`.
+
+        The caller is inside `lock_unused_local`. If the volume does not exist, it is created with `spec`. `used_at` is
+        recorded as the time of its last use, and is now by default."""
         if exists(self.path(name)):
             exchange(content, self.path(name))
             durable.sync(self._directory, content.parent)
         else:
             self._write_spec(spec or types.VolumeSpec(name=name))
             durable.rename(content, self.path(name))
-        self._touch(name, used_at)
+        self._record_time_of_use(name, used_at)
         self._mark_as_expected(name)
 
     def add_labels(self, name: str, labels: Mapping[str, str]) -> None:
@@ -463,7 +469,7 @@ class VolumeStore(VolumeInventory):
         self._write_spec(spec)
 
     def rename(self, name: str, new: str) -> None:
-        """Gives a volume another name. The caller holds the volume with `unused`. Raises OSError."""
+        """Gives a volume another name. The caller holds the volume with `lock_unused`. Raises OSError."""
         spec = self._spec(name)
         spec.name = new
         self._write_spec(spec)
@@ -472,7 +478,7 @@ class VolumeStore(VolumeInventory):
         self._used_file(name).unlink(missing_ok=True)
         self.history.forget(name)
 
-    def keep(self, name: str, content: Path, labels: dict[str, str] | None = None) -> None:
+    def keep_as_volume(self, name: str, content: Path, labels: dict[str, str] | None = None) -> None:
         """Turns the directory `content` into the new volume `name`, which has the form `NAME.before-TIME`.
 
         The new volume inherits most labels of the volume NAME, and also gets `labels`. Raises OSError, also if a volume
@@ -483,9 +489,9 @@ class VolumeStore(VolumeInventory):
         durable.rename(content, self.path(name))
         self._write_spec(types.VolumeSpec(name=name, labels=inherited | (labels or {})))
 
-    def displace(self, name: str, content: Path, aside: str, labels: dict[str, str] | None = None) -> None:
+    def replace_keeping_old(self, name: str, content: Path, aside: str, labels: dict[str, str] | None = None) -> None:
         """Replaces a volume with `content`, and keeps its old files as the volume `aside`. Raises OSError."""
-        self.keep(aside, content, labels)  # first, so that the old files are never in a scratch directory
+        self.keep_as_volume(aside, content, labels)  # first, so that the old files are never in a scratch directory
         self.replace(name, self.path(aside))
 
     def scratch(self) -> AbstractAsyncContextManager[Path]:
@@ -512,7 +518,7 @@ class VolumeStore(VolumeInventory):
         existing = self._spec(wanted.name)
         check_same_options(wanted, existing, is_lenient=not self.swarm.node_id or self._accepted.has(wanted, existing))
 
-    def _check_writer(self, container_id: str, spec: types.VolumeSpec) -> None:
+    def _check_may_write(self, container_id: str, spec: types.VolumeSpec) -> None:
         """Checks that the container may write to the volume.
 
         Raises FailedPrecondition if a standalone container would write to outdated files. Raises InUse if the volume
@@ -541,7 +547,7 @@ class VolumeStore(VolumeInventory):
 
     async def _create(self, spec: types.VolumeSpec, image: Path | None, *, standalone: bool, mode: int = 0) -> None:
         if binds(spec):
-            self.expected.check_new(spec.name, self.swarm.node_id)
+            self.expected.check_not_lost(spec.name, self.swarm.node_id)
         if plugin_of(spec):
             await self.plugins.create(spec)
         async with self.scratch() as directory:
@@ -568,7 +574,7 @@ class VolumeStore(VolumeInventory):
     async def _mount(self, container_id: str, name: str, image: Path | None) -> None:
         """Mounts a volume that has options or a plugin, unless it is mounted already. An empty one is filled from the image."""
         if self.plugin_of(name):
-            await self.plugins.hold(container_id, self._spec(name), image)
+            await self.plugins.mount_for_container(container_id, self._spec(name), image)
         elif (spec := self._spec(name)).options:
             await mount_volume(spec, self.path(name), image)
 

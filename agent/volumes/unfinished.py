@@ -33,7 +33,7 @@ async def keep_partial_files(incoming: Path) -> None:
 
     Raises OSError and SwarmError."""
     for part, path in await run_shielded(asyncio.to_thread(lambda: list(_partial_files(incoming)))):
-        size, old = part.lstat().st_size, _status(path)
+        size, old = part.lstat().st_size, _lstat_if_exists(path)
         if old is not None and not stat.S_ISREG(old.st_mode):
             continue
         old_size = 0 if old is None else old.st_size
@@ -42,12 +42,12 @@ async def keep_partial_files(incoming: Path) -> None:
         except ResourceExhausted:
             continue  # rsync deletes it
         if old_size > size:  # without the rest of the old version, all of that would be sent
-            await _append_rest(path, part)
+            await _append_rest_of_old_file(path, part)
         os.utime(part, (UNVERIFIED, UNVERIFIED))
         part.replace(path)
 
 
-async def _append_rest(old: Path, part: Path) -> None:
+async def _append_rest_of_old_file(old: Path, part: Path) -> None:
     """Extends the partial file `part` to the size of `old`, with the bytes that `old` has there. Zeros become holes."""
 
     def copy_piece(offset: int) -> None:
@@ -66,16 +66,18 @@ def mark_unverified(incoming: Path, complete: Path) -> None:
 
     Files that are shared with the complete copy stay as they are. Other hard links, symbolic links and special files
     are removed. Blocks. Raises OSError."""
-    for path, status in _files(incoming):
+    for path, status in _walk_files(incoming):
         if stat.S_ISREG(status.st_mode) and status.st_nlink == 1:
             os.utime(path, (UNVERIFIED, UNVERIFIED))
-        elif (synced := _status(complete / path.relative_to(incoming))) is None or not os.path.samestat(status, synced):
+        elif (synced := _lstat_if_exists(complete / path.relative_to(incoming))) is None or not os.path.samestat(
+            status, synced
+        ):
             path.unlink()
 
 
 def remove_unverified(incoming: Path) -> None:
     """Removes the files that no pass has verified. Call this after a successful pass. Blocks. Raises OSError."""
-    for path, status in _files(incoming):
+    for path, status in _walk_files(incoming):
         if status.st_mtime_ns == UNVERIFIED * 10**9:
             times = path.parent.lstat()
             path.unlink()
@@ -86,13 +88,13 @@ def _partial_files(incoming: Path) -> Iterator[tuple[Path, Path]]:
     """Yields each partial file of rsync with its final name.
 
     A file of the volume may only look like a partial file. Then rsync sends both files again, which does no harm."""
-    for path, status in _files(incoming):
+    for path, status in _walk_files(incoming):
         is_private = stat.S_ISREG(status.st_mode) and status.st_nlink == 1 and not status.st_mode & 0o077
         if is_private and status.st_size >= MIN_BYTES and (name := _TEMPORARY.fullmatch(path.name)):
             yield path, path.parent / name[1]
 
 
-def _files(root: Path) -> Iterator[tuple[Path, os.stat_result]]:
+def _walk_files(root: Path) -> Iterator[tuple[Path, os.stat_result]]:
     """Yields everything below `root` but directories. It follows no symbolic link."""
     with Tree(str(root)) as tree:
         for path, status in tree.walk():
@@ -100,7 +102,7 @@ def _files(root: Path) -> Iterator[tuple[Path, os.stat_result]]:
                 yield root / os.fsdecode(path), status
 
 
-def _status(path: Path) -> os.stat_result | None:
+def _lstat_if_exists(path: Path) -> os.stat_result | None:
     with suppress(FileNotFoundError, NotADirectoryError):
         return path.lstat()
     return None

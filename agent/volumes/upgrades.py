@@ -40,15 +40,15 @@ async def fingerprint(path: Path) -> str:
     """A digest that changes if any file below `path` changes. Raises OSError, SwarmError.
 
     It ignores the times of directories, so a lock file that was created and removed again does not change it."""
-    return await read_files(path, lambda records: _digest(records()))
+    return await read_files(path, lambda records: _fingerprint_of_records(records()))
 
 
 async def fingerprint_and_inventory(path: Path, target: str) -> tuple[str, Inventory]:
     """The results of `fingerprint` and `take_inventory`, from one list of the files. Raises OSError, SwarmError."""
-    return await read_files(path, lambda records: (_digest(records()), inventory_of(records(), target)))
+    return await read_files(path, lambda records: (_fingerprint_of_records(records()), inventory_of(records(), target)))
 
 
-def _digest(records: Iterable[bytes]) -> str:
+def _fingerprint_of_records(records: Iterable[bytes]) -> str:
     """Computes the fingerprint from the records of a file list.
 
     The labels of snapshots store this digest, so the algorithm must stay the same in all releases."""
@@ -64,10 +64,12 @@ async def take_snapshots(store: VolumeStore, snapshots: Mapping[str, str], quies
 
     It copies most files before it enters `quiesce`, which stops all writers. Raises OSError, SwarmError."""
     for name in snapshots:
-        await _prune(store, name, SNAPSHOT)
+        await _prune_snapshots(store, name, SNAPSHOT)
     async with _copy_to_scratch(store, snapshots, quiesce, clock) as contents:
         for name, content in contents.items():
-            await store.change(store.keep, snapshots[name], content, {SNAPSHOT: await fingerprint(content)})
+            await store.change_on_disk(
+                store.keep_as_volume, snapshots[name], content, {SNAPSHOT: await fingerprint(content)}
+            )
 
 
 async def reasons_to_skip_snapshots(store: VolumeStore, names: Collection[str], *, is_bounded: bool) -> dict[str, str]:
@@ -77,7 +79,7 @@ async def reasons_to_skip_snapshots(store: VolumeStore, names: Collection[str], 
     If `is_bounded`, they must also be smaller than MAX_COPIED together."""
     sizes = {}
     for name in names:
-        if not has_reflinks(store.local(name), store.path(name).parent):
+        if not has_reflinks(store.local_directory(name), store.path(name).parent):
             size = await store.size(name)
             sizes[name] = MAX_COPIED if size is None else size
     found, total = {}, 0
@@ -102,8 +104,10 @@ async def take_application_snapshots(
     stay if the copy fails."""
     async with _copy_to_scratch(store, snapshots, quiesce, clock, _WHILE_SERVING) as contents:
         for name, content in contents.items():
-            await _prune(store, name, APPLICATION)
-            await store.change(store.keep, snapshots[name], content, {APPLICATION: await fingerprint(content)})
+            await _prune_snapshots(store, name, APPLICATION)
+            await store.change_on_disk(
+                store.keep_as_volume, snapshots[name], content, {APPLICATION: await fingerprint(content)}
+            )
 
 
 async def keep_release_snapshot(store: VolumeStore, volume: str, name: str, content: Path) -> None:
@@ -113,8 +117,8 @@ async def keep_release_snapshot(store: VolumeStore, volume: str, name: str, cont
         if not await _matches_fingerprint(store, name, RELEASE):
             raise AlreadyExists(f"the volume {name} exists already")
         await store.remove(name)
-    await _prune(store, volume, RELEASE)
-    await store.change(store.keep, name, content, {RELEASE: await fingerprint(content)})
+    await _prune_snapshots(store, volume, RELEASE)
+    await store.change_on_disk(store.keep_as_volume, name, content, {RELEASE: await fingerprint(content)})
 
 
 async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Callable[[], bool], clock: Clock) -> None:
@@ -123,21 +127,21 @@ async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Ca
     `is_alone` returns whether no other container has used the volumes since the snapshots. Raises InUse if one has, or
     if a snapshot was changed. Also raises OSError and other SwarmErrors."""
     for name in snapshots:
-        await _prune(store, name, FAILED)
+        await _prune_snapshots(store, name, FAILED)
     async with _copy_to_scratch(store, snapshots.values(), nullcontext, clock) as contents:
         touched = {name: await fingerprint(store.path(name)) for name in snapshots}
         are_as_kept = all([await _matches_fingerprint(store, each, SNAPSHOT) for each in snapshots.values()])
 
-        def put_back() -> None:
+        def swap_in_snapshots() -> None:
             for name, snapshot in snapshots.items():
-                store.history.restored(name, None, None)  # so the copies on other nodes follow
+                store.history.record_restore(name, None, None)  # so the copies on other nodes follow
                 aside = superseded_name(store, name, clock.wall())
-                store.displace(name, contents[snapshot], aside, {FAILED: touched[name]})
+                store.replace_keeping_old(name, contents[snapshot], aside, {FAILED: touched[name]})
 
         async with store.locked(snapshots):
             if not are_as_kept or not is_alone():
                 raise InUse("another container has used the volumes or their snapshots")
-            await store.change(put_back)
+            await store.change_on_disk(swap_in_snapshots)
 
 
 @asynccontextmanager
@@ -149,15 +153,15 @@ async def _copy_to_scratch(
     async with AsyncExitStack() as stack:
         contents = {name: await stack.enter_async_context(store.scratch()) / CONTENT for name in names}
         place = next(iter(contents.values())).parent
-        sizes = [await store.size(name) or 0 for name in names if not has_reflinks(store.local(name), place)]
+        sizes = [await store.size(name) or 0 for name in names if not has_reflinks(store.local_directory(name), place)]
         await make_room(place, sum(sizes))
-        targets = {store.local(name): content for name, content in contents.items()}
+        targets = {store.local_directory(name): content for name, content in contents.items()}
         await within_room(place, capture_together(targets, quiesce, clock, limits))
         await durable.sync_trees(*contents.values())
         yield contents
 
 
-async def _prune(store: VolumeStore, name: str, label: str) -> None:
+async def _prune_snapshots(store: VolumeStore, name: str, label: str) -> None:
     """Removes the volume's oldest snapshots with this label, so that one more stays within the limit in KEPT.
 
     A snapshot stays if it was changed, or if a container uses it."""

@@ -25,7 +25,7 @@ class VolumeUses:
 
     def record_use(self, container_id: str, name: str, *, writes: bool) -> None:
         for file in (_USED, _WRITES) if writes and self.is_standalone(container_id) else (_USED,):
-            if name not in self._listed(container_id, file):
+            if name not in self._read_list(container_id, file):
                 path = self._list_file(container_id, file)
                 path.parent.mkdir(parents=True, exist_ok=True)
                 try:
@@ -46,11 +46,11 @@ class VolumeUses:
         self.stop_writing(container_id)
 
     def used_by(self, container_id: str) -> set[str]:
-        return self._listed(container_id, _USED)
+        return self._read_list(container_id, _USED)
 
     def written_by(self, container_id: str) -> set[str]:
         """The names of the volumes to which a standalone container may write."""
-        return self._listed(container_id, _WRITES)
+        return self._read_list(container_id, _WRITES)
 
     def users(self, name: str) -> list[str]:
         """The ids of the containers that use the volume. Some may have exited."""
@@ -72,7 +72,7 @@ class VolumeUses:
     def _list_file(self, container_id: str, file: str) -> Path:
         return self._directories.container(container_id, self._directories.owner_of(container_id)) / file
 
-    def _listed(self, container_id: str, file: str) -> set[str]:
+    def _read_list(self, container_id: str, file: str) -> set[str]:
         """The volume names in the container's list `file`. Empty if that file does not exist."""
         return _names_in(self._list_file(container_id, file))
 

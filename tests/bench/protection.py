@@ -182,7 +182,7 @@ class Primary:
         self.frozen: Quiesce = nullcontext
         self._targets, self._baseline, self._changed = {"n2": target}, Baseline(), asyncio.Event()
         self._comparisons = Comparisons(store, SystemClock(), self._changed.set)
-        self._comparisons.follow([self.volume])
+        self._comparisons.update_volumes([self.volume])
         self._start = CopyTransfer.Start(volume=name, generation=1)
         self.source.mkdir(parents=True)
 
@@ -203,14 +203,14 @@ class Primary:
 
     async def compare_for_move(self) -> None:
         self.volume.home.next_node_id = "n2"
-        self._comparisons.follow([self.volume])
+        self._comparisons.update_volumes([self.volume])
         async with self.comparing():
-            while not self._comparisons.is_compared(self.volume):
+            while not self._comparisons.is_destination_verified(self.volume):
                 self._changed.clear()
-                needs_round = self._comparisons.round_due(self.volume) <= time.monotonic()
+                needs_round = self._comparisons.next_round_due_at(self.volume) <= time.monotonic()
                 await (self.round() if needs_round else self._changed.wait())
         self.volume.home.next_node_id = ""
-        self._comparisons.follow([self.volume])
+        self._comparisons.update_volumes([self.volume])
 
     async def last_round(self) -> float:
         """That of a move. Returns its seconds."""

@@ -56,7 +56,7 @@ class Shop:
         print(f"{host}: {len(wanted)} rows compared, {len(self.excused)} were newer than a copy")
 
     def copied_at(self, host: str) -> int:
-        about = CopyStore(self.lab.host(host).state_directory / "volumes").complete(DATA)
+        about = CopyStore(self.lab.host(host).state_directory / "volumes").metadata(DATA)
         return about.contents_at.ToNanoseconds() if about is not None else 0
 
     def wait_for_copy(self, host: str) -> None:

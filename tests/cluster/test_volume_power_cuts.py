@@ -146,7 +146,7 @@ class Nodes:
     async def _start_receiver(self) -> None:
         store = VolumeStore(Directories(self.receiver.place / "state", self.receiver.place / "run"))
         self._copies, self._server, self._comparison = store.copies, RpcServer(), None
-        await self._copies.recover()
+        await self._copies.finish_interrupted_set()
         compared, material = ComparedCopies(store, SystemClock()), AUTHORITY.node("n2", WORKER)
         service = NodeCopiesService(self._copies, "n2", lambda: [self._copying.volume], compared=compared)
         add_NodeCopiesServicer_to_server(service, self._server.server)
@@ -173,7 +173,7 @@ class Nodes:
             async with frozen:
                 self._programs.wait()
                 self._moments.append((time.time(), contents(self.source), self._may_differ))
-                async with self._comparison.in_freeze() if self._comparison else nullcontext():
+                async with self._comparison.reading_during_freeze() if self._comparison else nullcontext():
                     yield
 
         for _ in range(draw.randrange(10)):
@@ -204,7 +204,7 @@ class Nodes:
         await self._check()
         await self._compare(made, began)
         self.counts["whole rounds"] += 1
-        self.counts["whole rounds with patches"] += bool(self._copying.baseline.busy())
+        self.counts["whole rounds with patches"] += bool(self._copying.baseline.recently_patched_files())
 
     async def _compare(self, made: Round, began: float) -> None:
         """Judges the round, and scans the files until the comparison needs the next one."""
@@ -287,10 +287,14 @@ class Nodes:
         self._promised = 0.0
 
     async def _check(self) -> None:
-        async with self._copies.hold("data"):
-            complete = self._copies.complete("data")
+        async with self._copies.locked("data"):
+            complete = self._copies.metadata("data")
             assert (seconds_of(complete.contents_at) if complete else 0) > self._promised - 0.001, "a copy was lost"
-            copies = [(complete, self._copies.content("data")), *self._copies.earlier("data")] if complete else []
+            copies = (
+                [(complete, self._copies.complete_directory("data")), *self._copies.earlier_copies("data")]
+                if complete
+                else []
+            )
             for about, path in copies:
                 named = seconds_of(about.contents_at) - 0.001  # the freeze follows it
                 wanted, may_differ = next(rest for at, *rest in self._moments if at > named)

@@ -152,9 +152,9 @@ def test_each_host_knows_what_became_of_its_tasks(frozen: Frozen) -> None:
 async def test_a_worker_has_its_volume(frozen: Frozen) -> None:
     store = VolumeStore(directories_of(frozen, "w1"))
     volumes = {each.spec.name: each.spec for each in await store.listed(sizes=False)}
-    assert (store.local("data") / "rows").read_text() == ROWS
+    assert (store.local_directory("data") / "rows").read_text() == ROWS
     assert volumes["data"].labels == ({"a": "b"} if frozen.level >= 3 else {})
-    assert not store.missing()
+    assert not store.lost_volumes()
 
 
 @since_level_4
@@ -162,9 +162,11 @@ def test_a_copy_belongs_to_the_volume_on_the_primary_node(frozen: Frozen) -> Non
     primary, other = (VolumeStore(directories_of(frozen, host)) for host in HOSTS)
     (id_,) = (id_ for id_, volume in frozen.objects["volume"].items() if volume["spec"]["name"] == "orders")
     assert (
-        (primary.local("orders") / "rows").read_text() == (other.copies.content("orders") / "rows").read_text() == ROWS
+        (primary.local_directory("orders") / "rows").read_text()
+        == (other.copies.complete_directory("orders") / "rows").read_text()
+        == ROWS
     )
-    for abouts in (primary.own(), other.copies.held()):
+    for abouts in (primary.metadata_of_own_volumes(), other.copies.all_metadata()):
         assert [(about.volume, about.volume_id) for about in abouts if about.volume == "orders"] == [("orders", id_)]
 
 

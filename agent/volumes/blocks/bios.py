@@ -2,7 +2,7 @@
 
 These devices have no requests. They pass each write, a bio, on to other devices. Two events tell of it:
 
-* `block_bio_queue` has all its sectors, but the data arrives later. So a write is `running` until it has completed.
+* `block_bio_queue` has all its sectors, but the data arrives later. So a write is *running* until it has completed.
 * `block_bio_complete` comes when all data has arrived. If the device has split the bio, the event has only the last part.
   So the two events are matched by their end. md has further events for the other parts, and the device mapper has none.
 
@@ -27,17 +27,17 @@ class Bios:
         self._queued = self._completed = 0  # sectors
 
     @property
-    def seen(self) -> int:
+    def sectors_seen(self) -> int:
         """How many written sectors the trace has shown. The caller compares this with the device's own counter.
 
         Linux 6.1 counts a write at its start, and 6.12 at its end."""
         return max(self._queued, self._completed)
 
-    def running(self) -> Ranges:
+    def running_writes(self) -> Ranges:
         """The ranges of the writes that have not completed, unsorted."""
         return [(starts[0], end) for end, starts in self._starts.items()]
 
-    def note(self, queued: Ranges, completed: Ranges) -> Ranges:
+    def record_events(self, queued: Ranges, completed: Ranges) -> Ranges:
         """Records the queued and completed writes of one read of the trace.
 
         Returns the sectors that these writes may have changed, unsorted. Raises OSError."""
@@ -46,7 +46,7 @@ class Bios:
             insort(self._starts.setdefault(end, []), start)
             self._queued += end - start
         for start, end in completed:
-            whole = self._complete(end)
+            whole = self._remove_running_write(end)
             if self._reports_parts:
                 written.append((start, end))
             elif whole is None:  # it is older than the trace, and may have begun anywhere
@@ -56,7 +56,7 @@ class Bios:
             raise OSError("too many writes have not completed")
         return written
 
-    def _complete(self, end: int) -> int | None:
+    def _remove_running_write(self, end: int) -> int | None:
         """Removes a running write that ends at the sector `end`. Returns its start, or None if the write is unknown.
 
         If several writes have this end, the shortest is removed. So the longest stays listed until all have

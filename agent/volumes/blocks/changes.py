@@ -40,13 +40,13 @@ _FLUSH, _LAST, _UNWRITTEN, _MERGED, _SHARED = 1, 1, 0x800, 0x1000, 0x2000
 _NOT_PLAIN = 0x800 | 0x4000 | 0x100000  # encrypted, with journaled data, or with fs-verity
 
 _lock = threading.RLock()  # for all state of this module
-_disks: dict[tuple[int, int], _Disk] = {}  # by device and file system id
+_disks: dict[tuple[int, int], _TracedDisk] = {}  # by device and file system id
 _refused: dict[tuple[int, int], tuple[float, str]] = {}  # until when, and why
 
 
 @dataclass(frozen=True)
 class BlockChanges:
-    changed: Ranges  # to read after `take`; the last range may end after the file
+    changed: Ranges  # to read after `take_changes`; the last range may end after the file
     data: Ranges  # all but the holes
     size: int
 
@@ -58,20 +58,20 @@ class BlockChanges:
 class ChangedBlocks:
     """Tracks which blocks of one file are written, for as long as this object lives."""
 
-    def __init__(self, disk: _Disk) -> None:
+    def __init__(self, disk: _TracedDisk) -> None:
         self.size = self.inode = 0
         self._disk = disk
         self._places: dict[int, Ranges] = {}  # position on the disk minus that in the file → bytes of the disk
         self._sectors: Ranges = []  # all of those
-        self._written: Ranges | None = []  # those with a write since `take`; None if unknown
+        self._written: Ranges | None = []  # those with a write since `take_changes`; None if unknown
         self.noted = len(disk.recent)
         disk.files.add(self)
 
     @property
-    def is_known(self) -> bool:
+    def knows_changes(self) -> bool:
         return self._written is not None and not self._disk.is_closed
 
-    def take(self, file: int, size: int) -> BlockChanges | None:
+    def take_changes(self, file: int, size: int) -> BlockChanges | None:
         """Returns the file's changes since the last call. The first call reports all its data as changed.
 
         Returns None if the changes are unknown. Blocks, and raises OSError.
@@ -85,8 +85,8 @@ class ChangedBlocks:
         data, places = _flush_and_map_extents(file, size)
         sectors = union(*places.values())
         with _lock:
-            self._disk.read()
-            self.note()
+            self._disk.read_trace()
+            self.record_disk_writes()
             if self._written is None or self._disk.is_closed or len(sectors) > MAX_RANGES:
                 return None
             before, untouched = self._places, gaps(self._written)
@@ -103,10 +103,10 @@ class ChangedBlocks:
         return BlockChanges(intersect_ranges(data, gaps(same)), data, size)
 
     def forget_extents(self) -> None:
-        """Forgets where the file's blocks lie on the disk, so that the next `take` reports all of them as changed."""
+        """Forgets where the file's blocks lie on the disk, so that the next `take_changes` reports all of them as changed."""
         self._places = {}
 
-    def note(self, recent: Ranges | None = None) -> None:
+    def record_disk_writes(self, recent: Ranges | None = None) -> None:
         """Records which of the disk's recent writes have hit this file.
 
         `recent` is the union of those writes, if the caller has computed it already."""
@@ -127,7 +127,7 @@ def follow(directory: Path) -> ChangedBlocks | None:
             if time.monotonic() < _refused.get(key, (0.0, ""))[0]:
                 return None
             try:
-                _disks[key] = _Disk(directory)
+                _disks[key] = _TracedDisk(directory)
             except OSError as error:
                 if str(error) != why_not_followed(directory):
                     log.info("the writes to the disk of %s cannot be traced: %s", directory, error)
@@ -146,7 +146,7 @@ def _disk_key(directory: Path) -> tuple[int, int]:
     return directory.stat().st_dev, os.statvfs(directory).f_fsid
 
 
-class _Disk:
+class _TracedDisk:
     """The kernel's trace of the writes to one disk. A thread reads it until no file on that disk is tracked any
     more."""
 
@@ -157,31 +157,31 @@ class _Disk:
         self._trace = Trace(self.device)
         self.running = self._trace.running
         try:
-            self._probe(directory)
+            self._test_trace(directory)
         except OSError:
             self.close()
             raise
         atexit.register(self.close)
         threading.Thread(target=self._run, daemon=True).start()
 
-    def _probe(self, directory: Path) -> None:
+    def _test_trace(self, directory: Path) -> None:
         """Tests the trace with a temporary file. Raises OSError if the trace misses a change.
 
         The test overwrites one block of the file. If the file system has reflinks, it also makes one into the file."""
         blocks, size = ChangedBlocks(self), 3 * (block := max(BLOCK, os.statvfs(directory).f_bsize))
         with tempfile.TemporaryFile(dir=directory, buffering=0) as file, tempfile.TemporaryFile(dir=directory) as twin:
             file.write(bytes(size))
-            blocks.take(file.fileno(), size)
+            blocks.take_changes(file.fileno(), size)
             os.pwrite(file.fileno(), b"x" * block, block)
-            found = blocks.take(file.fileno(), size)
+            found = blocks.take_changes(file.fileno(), size)
             if found is None or not intersect_ranges(found.changed, [(block, 2 * block)]):
                 raise OSError("a test write did not appear in the kernel's trace")
             if reflink(file.fileno(), twin.fileno()) and reflink(twin.fileno(), file.fileno()):
-                found = blocks.take(file.fileno(), size)
+                found = blocks.take_changes(file.fileno(), size)
                 if found is None or found.changed != found.data:
                     raise OSError("a test reflink did not appear in the kernel's trace")
 
-    def read(self) -> None:
+    def read_trace(self) -> None:
         try:
             self.recent += () if self.is_closed else self._trace.read()
         except OSError as error:
@@ -201,25 +201,25 @@ class _Disk:
     def _run(self) -> None:
         try:
             while not self.is_closed:
-                self._drain(until=time.monotonic() + READ_INTERVAL)
+                self._drain_trace(until=time.monotonic() + READ_INTERVAL)
                 self._distribute_writes()
         finally:
             self.close()
 
-    def _drain(self, until: float) -> None:
+    def _drain_trace(self, until: float) -> None:
         """Reads events soon after they arrive. Any program on the disk can fill the trace with a burst of writes."""
         while not self.is_closed and (left := until - time.monotonic()) > 0:
             self._trace.wait(left)
             with _lock:
-                self.read()
+                self.read_trace()
             time.sleep(READ_PAUSE)
 
     def _distribute_writes(self) -> None:
         with _lock:
-            self.read()
+            self.read_trace()
             recent = union(self.recent)
             for file in self.files:
-                file.note(recent)
+                file.record_disk_writes(recent)
                 file.noted = 0
             self.recent = []
             self.is_closed |= not self.files
@@ -233,7 +233,7 @@ def _flush_and_map_extents(file: int, size: int) -> tuple[Ranges, dict[int, Rang
       disk minus that in the file."""
     data, whole = [], size - size % BLOCK
     places: dict[int, Ranges] = {}
-    for start, on_disk, length, flags in _extents(file):
+    for start, on_disk, length, flags in _read_extents(file):
         if not flags & _UNWRITTEN:
             data.append((start, start + length))
             if not flags & ~(_LAST | _MERGED | _SHARED) and start < whole:
@@ -243,7 +243,7 @@ def _flush_and_map_extents(file: int, size: int) -> tuple[Ranges, dict[int, Rang
     }
 
 
-def _extents(file: int) -> Iterator[tuple[int, int, int, int]]:
+def _read_extents(file: int) -> Iterator[tuple[int, int, int, int]]:
     """Yields each extent of a file: its offset in the file, its offset on the disk, its length and its flags."""
     start, flags = 0, 0
     while not flags & _LAST:

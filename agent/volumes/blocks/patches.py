@@ -30,7 +30,7 @@ BUSY_ROUNDS = 250  # after so many without a change, rsync looks at a file again
 
 
 @dataclass
-class _File:
+class _TrackedFile:
     """A large file whose changed blocks are tracked from one round of replication to the next."""
 
     blocks: ChangedBlocks
@@ -49,9 +49,9 @@ class Baseline:
 
     def __init__(self) -> None:
         self.moment = ""
-        self.files: dict[bytes, _File] = {}
+        self.files: dict[bytes, _TrackedFile] = {}
 
-    def follow(self, source: Path, paths: Sequence[bytes]) -> None:
+    def track_files(self, source: Path, paths: Sequence[bytes]) -> None:
         """Tracks the changed blocks of these files, and stops tracking all others.
 
         Call this with the volume's large files, before a round reads any of them. Blocks, and raises OSError."""
@@ -64,27 +64,27 @@ class Baseline:
                         files.ignoring(*PATH_GONE_ERRNOS),
                         files.opened(name, os.O_PATH | os.O_NOFOLLOW, directory) as handle,
                     ):
-                        self._follow(source, path, handle, before.get(path))
+                        self._track_file(source, path, handle, before.get(path))
 
-    def _follow(self, source: Path, path: bytes, handle: int, known: _File | None) -> None:
+    def _track_file(self, source: Path, path: bytes, handle: int, known: _TrackedFile | None) -> None:
         if not stat.S_ISREG((status := os.fstat(handle)).st_mode):
             return
-        if known is not None and known.blocks.is_known and known.status.st_ino == status.st_ino:
+        if known is not None and known.blocks.knows_changes and known.status.st_ino == status.st_ino:
             known.busy_for = known.busy_for - 1 if known.status.st_ctime_ns == status.st_ctime_ns else BUSY_ROUNDS
             known.status = status
             self.files[path] = known
         elif (blocks := follow(source)) is not None:
             with files.opened(files.path_of(handle), os.O_RDONLY) as file:
-                if (everything := blocks.take(file, status.st_size)) is not None:
-                    self.files[path] = _File(blocks, status, everything)
+                if (everything := blocks.take_changes(file, status.st_size)) is not None:
+                    self.files[path] = _TrackedFile(blocks, status, everything)
 
-    def busy(self) -> list[bytes]:
+    def recently_patched_files(self) -> list[bytes]:
         """The recently changed files that patches keep up to date.
 
         rsync can skip them for a node that has completed the round with the id `self.moment`."""
         return [path for path, file in self.files.items() if file.is_sent and file.busy_for > 0]
 
-    def advance(self, moment: str) -> None:
+    def mark_as_sent(self, moment: str) -> None:
         """Marks all blocks as sent. Call this when a node has completed a round with `Patches`."""
         self.moment = moment
         for file in self.files.values():
@@ -103,10 +103,10 @@ class Patches:
         self._ends: dict[bytes, FilePatch] = {}  # the last message of each patch
         self.close = self._spool.close
 
-    def follows(self, path: bytes) -> bool:
+    def tracks_file(self, path: bytes) -> bool:
         return path in self._baseline.files
 
-    def add(
+    def add_changed_blocks(
         self, path: bytes, handle: int, status: os.stat_result, check: Callable[[int], None], settled: Settled
     ) -> bool:
         """Adds the blocks of a file that have changed since the last call. Returns False if the file must be sent in
@@ -120,24 +120,24 @@ class Patches:
             return False
         with files.opened(files.path_of(handle), os.O_RDONLY | os.O_DIRECT) as file:
             is_same = status.st_ctime_ns == known.settled_ctime
-            changes = replace(known.last, changed=[]) if is_same else known.blocks.take(file, status.st_size)
+            changes = replace(known.last, changed=[]) if is_same else known.blocks.take_changes(file, status.st_size)
             if changes is None:
                 return False
             known.last, known.unsent = changes, union(known.unsent, changes.changed)
             known.settled_ctime = status.st_ctime_ns if settled.includes(status) else 0
             wanted = changes.changed if path in self._parts else intersect_ranges(known.unsent, changes.data)
-            self._store(path, files.read(file, wanted), check)
+            self._spool_blocks(path, files.read(file, wanted), check)
         holes = [edge for hole in changes.holes for edge in hole]
         self._ends[path] = FilePatch(path=path, size=status.st_size, holes=holes)
         self._baseline.files[path] = known
         return True
 
-    def complete(self, path: bytes, handle: int, status: os.stat_result) -> None:
+    def finish_patch(self, path: bytes, handle: int, status: os.stat_result) -> None:
         """Finishes the patch of a file by adding the file's attributes.
 
-        Call this after the last `add` of the file, while no container writes. Blocks, and raises OSError. About one
-        patch of each round also gets the digest of a random piece. The receiver checks its patched file against that
-        digest."""
+        Call this after the last `add_changed_blocks` of the file, while no container writes. Blocks, and raises OSError.
+        About one patch of each round also gets the digest of a random piece. The receiver checks its patched file
+        against that digest."""
         end = self._ends[path]
         end.attributes.CopyFrom(read_attributes(files.path_of(handle), status))
         if self._parts[path] and status.st_size and not secrets.randbelow(len(self._ends)):
@@ -145,7 +145,7 @@ class Patches:
             with files.opened(files.path_of(handle), os.O_RDONLY | os.O_DIRECT) as file:
                 end.sample_digest = digest_at(file, start)
 
-    def _store(self, path: bytes, found: Iterator[tuple[int, bytes]], check: Callable[[int], None]) -> None:
+    def _spool_blocks(self, path: bytes, found: Iterator[tuple[int, bytes]], check: Callable[[int], None]) -> None:
         parts = self._parts.setdefault(path, [])
         for message in _serialize_in_batches(path, found):
             check(len(message))

@@ -31,13 +31,13 @@ MAX_MISSED = 200_000  # ranges; a version that has missed more is not worth thei
 
 
 @dataclass(eq=False)
-class _Version:
+class _SpareFile:
     link: Path
     inode: int
     passes: int = 0  # since it became the newest version
     missed: Ranges = field(default_factory=list)  # the ranges in which it differs from the newest version
 
-    def links(self) -> int:
+    def link_count(self) -> int:
         """The file's number of hard links, or 0 if it was removed to free space."""
         with suppress(FileNotFoundError):
             return self.link.stat().st_nlink
@@ -47,27 +47,29 @@ class _Version:
 class Spares:
     """Older versions of one volume's large files, which are reused as the targets of patches.
 
-    The methods block, and raise OSError. The caller holds the lock of the volume's copies (`CopyStore.hold`)."""
+    The methods block, and raise OSError. The caller holds the lock of the volume's copies (`CopyStore.locked`)."""
 
     def __init__(self, directory: Path) -> None:
         self.moment = ""  # of the last round that this process has received whole, if the next copy starts from it
         self._directory, self._work = directory, directory.with_name("patching")
-        self._versions: dict[bytes, list[_Version]] = {}  # the newest comes first
+        self._versions: dict[bytes, list[_SpareFile]] = {}  # the newest comes first
 
-    def tidy(self) -> None:
+    def remove_unneeded(self) -> None:
         """Removes the spare versions that no patch will use. Call this before each rsync pass."""
         for path, (newest, *older) in list(self._versions.items()):
-            surplus = [each for each in older if each.links() == 1][MAX_FREE:]
-            kept = (each for each in older if each.links() and each not in surplus and len(each.missed) < MAX_MISSED)
+            surplus = [each for each in older if each.link_count() == 1][MAX_FREE:]
+            kept = (
+                each for each in older if each.link_count() and each not in surplus and len(each.missed) < MAX_MISSED
+            )
             self._versions[path] = [newest, *kept]
             newest.passes += 1
-            if newest.links() < 2 or newest.passes > 2 * BUSY_ROUNDS:  # the file is gone, replaced, or at rest
+            if newest.link_count() < 2 or newest.passes > 2 * BUSY_ROUNDS:  # the file is gone, replaced, or at rest
                 del self._versions[path]
         for link in set(self._directory.glob("*")) - {each.link for each in chain(*self._versions.values())}:
             link.unlink(missing_ok=True)
         self._work.unlink(missing_ok=True)
 
-    def apply(self, tree: Path, messages: Iterator[FilePatch], check: Callable[[int], None]) -> None:
+    def apply_patches(self, tree: Path, messages: Iterator[FilePatch], check: Callable[[int], None]) -> None:
         """Patches the files below `tree`. `check` gets the size of each write. Raises Conflict if a patch does not fit."""
         for first in messages:
             if not is_inside(first.path):
@@ -85,16 +87,16 @@ class Spares:
                     write_times(Path(files.path_of(old)), first.attributes, follow_symlinks=True)
                     continue
                 stack.callback(self._work.unlink, missing_ok=True)
-                self._patch(first.path, old, directory, chain([first], messages), check)
+                self._patch_file(first.path, old, directory, chain([first], messages), check)
 
-    def _patch(
+    def _patch_file(
         self, path: bytes, old: int, directory: int, messages: Iterator[FilePatch], check: Callable[[int], None]
     ) -> None:
         name, versions = split(path)[1], self._versions.pop(path, [])
-        if not versions or versions[0].inode != os.fstat(old).st_ino or not versions[0].links():
-            versions = [self._keep(name, directory)]
+        if not versions or versions[0].inode != os.fstat(old).st_ino or not versions[0].link_count():
+            versions = [self._link_as_spare(name, directory)]
         # The newest version is free too if only the incoming copy has it.
-        free = next((each for each in versions if each.links() == (2 if each is versions[0] else 1)), None)
+        free = next((each for each in versions if each.link_count() == (2 if each is versions[0] else 1)), None)
         if free is not None:
             versions.remove(free)
             free.link.rename(self._work)
@@ -109,13 +111,13 @@ class Spares:
         os.utime(directory, ns=(times.st_atime_ns, times.st_mtime_ns))
         for each in versions:
             each.missed = union(each.missed, written)
-        self._versions[path] = [self._keep(name, directory), *versions]
+        self._versions[path] = [self._link_as_spare(name, directory), *versions]
 
-    def _keep(self, name: bytes, directory: int) -> _Version:
+    def _link_as_spare(self, name: bytes, directory: int) -> _SpareFile:
         """Adds a hard link to the file to the directory of spares. Returns that spare version."""
         self._directory.mkdir(exist_ok=True, mode=0o700)
         os.link(name, link := self._directory / secrets.token_hex(8), src_dir_fd=directory, follow_symlinks=False)
-        return _Version(link, link.stat().st_ino)
+        return _SpareFile(link, link.stat().st_ino)
 
 
 def _write_patch(

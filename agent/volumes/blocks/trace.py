@@ -59,16 +59,16 @@ class Trace:
         self._disk = place.parent if exists(place / "partition") else place
         self._first_sector = 0 if self._disk == place else int((place / "start").read_text())
         _check_file_system(place.name)
-        self._bios = None if exists(self._disk / "mq") else _bios_of(self._disk)
+        self._bios = None if exists(self._disk / "mq") else _bio_tracker_for(self._disk)
         self.remapped: set[int] = set()  # inodes; `read` adds to them, and the caller clears them
         self._device, self._arrivals = device, select.epoll()
         self._seen = 0  # sectors
         with ExitStack() as stack:
-            self._open(stack)
-            self._first_count = self._last_count = self._counted()
+            self._create_trace_instance(stack)
+            self._first_count = self._last_count = self._read_sector_counter()
             self.close = stack.pop_all().close
 
-    def _open(self, stack: ExitStack) -> None:
+    def _create_trace_instance(self, stack: ExitStack) -> None:
         def held(descriptor: int) -> int:
             stack.callback(os.close, descriptor)
             return descriptor
@@ -77,9 +77,9 @@ class Trace:
         instance = instances / f"{_PREFIX}{secrets.token_hex(8)}"
         fcntl.flock(lock := held(os.open(instances, os.O_RDONLY)), fcntl.LOCK_EX)  # hosts of a lab share the kernel
         for left in instances.glob(f"{_PREFIX}*"):
-            _remove(left)
+            _remove_trace_instance(left)
         instance.mkdir()
-        stack.callback(_remove, instance)
+        stack.callback(_remove_trace_instance, instance)
         self._pipe = held(os.open(instance / "trace_pipe", os.O_RDONLY | os.O_NONBLOCK))
         fcntl.flock(lock, fcntl.LOCK_UN)
         self._arrivals.register(self._pipe, select.EPOLLIN)  # unlike `poll`, it does not keep a closed trace alive
@@ -91,9 +91,9 @@ class Trace:
             "buffer_percent": 0,  # any event ends `wait`
         }.items():
             (instance / name).write_text(str(value))
-        self._enable(instance / "events")
+        self._enable_events(instance / "events")
 
-    def _enable(self, events: Path) -> None:
+    def _enable_events(self, events: Path) -> None:
         major, minor = map(int, (self._disk / "dev").read_text().split(":"))
         writes = f'dev == {major << 20 | minor} && nr_sector > 0 && !(rwbs ~ "R*")'
         if self._bios is None:
@@ -117,37 +117,39 @@ class Trace:
 
         The result may lack the writes that `running` listed after the last call. It may include writes that still
         run."""
-        counted, written = self._counted(), []
+        counted, written = self._read_sector_counter(), []
         if counted < self._last_count:
             raise OSError(f"{self._disk.name} was attached again")
         self._last_count = counted
         for wait in COMMIT_WAITS:
             time.sleep(wait)
-            text = self._text()
+            text = self._read_events()
             self.remapped.update(int(inode, 0) for inode in _REMAP.findall(text))
-            written += self._bytes(self._written(text))
+            written += self._to_byte_ranges(self._written_sectors(text))
             if self._first_count + self._seen >= counted:
                 return written
         raise OSError(f"the trace of {self._disk.name} lacks writes")
 
     def running(self) -> Ranges:
         """The byte ranges of the writes that `read` has already returned, but that have not completed yet, unsorted."""
-        return [] if self._bios is None else self._bytes(self._bios.running())
+        return [] if self._bios is None else self._to_byte_ranges(self._bios.running_writes())
 
-    def _written(self, text: bytes) -> Ranges:
+    def _written_sectors(self, text: bytes) -> Ranges:
         """The ranges of sectors that this part of the trace shows as written."""
         if self._bios is None:
             requests = _REQUEST.findall(text)
             self._seen += sum(int(count) for kind, _, count in requests if b"D" not in kind)  # discards count apart
             return _sector_ranges(each[1:] for each in requests)
-        written = self._bios.note(_sector_ranges(_QUEUED.findall(text)), _sector_ranges(_COMPLETED.findall(text)))
-        self._seen = self._bios.seen
+        written = self._bios.record_events(
+            _sector_ranges(_QUEUED.findall(text)), _sector_ranges(_COMPLETED.findall(text))
+        )
+        self._seen = self._bios.sectors_seen
         return written
 
-    def _bytes(self, sectors: Ranges) -> Ranges:
+    def _to_byte_ranges(self, sectors: Ranges) -> Ranges:
         return [((start - self._first_sector) * SECTOR, (end - self._first_sector) * SECTOR) for start, end in sectors]
 
-    def _text(self) -> bytes:
+    def _read_events(self) -> bytes:
         """Reads all waiting events from the trace. Raises OSError if the kernel has lost some, or if there are too
         many."""
         parts: list[bytes] = []
@@ -158,7 +160,7 @@ class Trace:
             raise OSError(f"{self._disk.name} writes faster than its trace is read")
         return text
 
-    def _counted(self) -> int:
+    def _read_sector_counter(self) -> int:
         """The disk's own counter of written sectors."""
         return int((self._disk / "stat").read_text().split()[6])
 
@@ -178,7 +180,7 @@ def _check_file_system(name: str) -> None:
         raise OSError("XFS has a realtime device")
 
 
-def _bios_of(disk: Path) -> Bios:
+def _bio_tracker_for(disk: Path) -> Bios:
     """The tracker of writes for a device without requests. Raises OSError unless its events are known to show all writes."""
     if not exists(disk / "dm") and not exists(disk / "md"):
         raise OSError(f"{disk.name} is not a plain disk, LVM, LUKS or software RAID")
@@ -189,6 +191,6 @@ def _bios_of(disk: Path) -> Bios:
     return Bios(reports_parts=exists(disk / "md"))
 
 
-def _remove(instance: Path) -> None:
+def _remove_trace_instance(instance: Path) -> None:
     with suppress(OSError):  # another process reads it
         instance.rmdir()

@@ -19,13 +19,13 @@ def discover(directories: Iterable[Path]) -> dict[str, Endpoint]:
     for directory in directories:
         for path in entries_or_empty(directory):
             files = [path / f"{path.name}.{kind}" for kind in ("sock", "spec", "json")] if is_dir(path) else [path]
-            for endpoint in filter(None, map(_endpoint, files)):
+            for endpoint in filter(None, map(_read_endpoint, files)):
                 if is_driver_name(endpoint.name) and endpoint.name != DRIVER and len(found) < MAX_FOUND:
                     found.setdefault(endpoint.name, endpoint)
     return found
 
 
-def _endpoint(path: Path) -> Endpoint | None:
+def _read_endpoint(path: Path) -> Endpoint | None:
     if path.suffix == ".sock" and path.is_socket():
         return Endpoint(path.stem, f"unix://{path}")
     if path.suffix == ".spec" and is_file(path):

@@ -68,7 +68,7 @@ class PluginVolumes:
 
     async def create(self, spec: VolumeSpec) -> None:
         """Creates the volume in its plugin, unless the plugin has it."""
-        plugin = await self._plugin(spec)
+        plugin = await self._require_plugin(spec)
         if not await _has_volume(plugin, spec.name):
             try:
                 await plugin.call("VolumeDriver.Create", CALL_TIMEOUT, Name=spec.name, Opts=dict(spec.options))
@@ -83,7 +83,7 @@ class PluginVolumes:
         async with self._lock(spec.name):
             try:
                 await self._unmount(spec.name)
-                plugin = await self._plugin(spec)
+                plugin = await self._require_plugin(spec)
                 try:
                     await plugin.call("VolumeDriver.Remove", CALL_TIMEOUT, Name=spec.name)
                 except PluginRefused:
@@ -92,16 +92,16 @@ class PluginVolumes:
             except FailedPrecondition as error:
                 if not force:
                     raise FailedPrecondition(f"{error}; with --force, the node only forgets the volume") from error
-            await self._forget(spec.name)
-            await run_shielded(asyncio.to_thread(durable.remove, self._filesystem_mark(spec.name)))
+            await self._remove_mount_record(spec.name)
+            await run_shielded(asyncio.to_thread(durable.remove, self._own_filesystem_marker(spec.name)))
 
-    async def hold(self, container_id: str, spec: VolumeSpec, image: Path | None) -> None:
-        """Mounts the volume for a container, until `let_go` is called. An empty volume is filled from the directory
+    async def mount_for_container(self, container_id: str, spec: VolumeSpec, image: Path | None) -> None:
+        """Mounts the volume for a container, until `release_mounts` is called. An empty volume is filled from the directory
         `image`."""
         name = spec.name
         async with self._lock(name):
-            plugin, known = await self._plugin(spec), self._mounts.get(name)
-            if known is None or not known.holders or await self._is_broken(name):
+            plugin, known = await self._require_plugin(spec), self._mounts.get(name)
+            if known is None or not known.holders or await self._is_mount_broken(name):
                 await self._unmount(name)
                 await self.create(spec)
                 await self._mount(plugin, name)
@@ -109,9 +109,9 @@ class PluginVolumes:
                 await fill_if_empty(image, self._directory / name)
             self._mounts[name].holders = sorted({*self._mounts[name].holders, container_id})
             self._lost.get(container_id, set()).discard(name)
-            await self._save(name)
+            await self._save_mount_record(name)
 
-    async def let_go(self, container_id: str) -> None:
+    async def release_mounts(self, container_id: str) -> None:
         """Releases the volumes of a container that has exited, and unmounts those that no other container uses.
 
         It raises nothing, because `run` retries a failed unmount."""
@@ -121,12 +121,12 @@ class PluginVolumes:
                     continue
                 known.holders.remove(container_id)
                 try:
-                    await (self._save(name) if known.holders else self._unmount(name))
+                    await (self._save_mount_record(name) if known.holders else self._unmount(name))
                 except (SwarmError, OSError) as error:
                     log.warning("the volume %s will be unmounted later: %s", name, error)
         self._lost.pop(container_id, None)
 
-    def loss_of(self, container_id: str) -> str:
+    def describe_lost_mount(self, container_id: str) -> str:
         """The error message for a container that has lost the mount of a plugin's volume. Empty if it has all its
         mounts."""
         lost = self._lost.get(container_id)
@@ -134,11 +134,11 @@ class PluginVolumes:
 
     async def run(self) -> None:
         """Regularly unmounts the volumes whose mount is broken or unused, until cancelled."""
-        await check_each(lambda: self._mounts, self._check, self._added)
+        await check_each(lambda: self._mounts, self._unmount_if_broken_or_unused, self._added)
 
-    async def _check(self, name: str) -> None:
+    async def _unmount_if_broken_or_unused(self, name: str) -> None:
         known = self._mounts.get(name)
-        is_broken = known is not None and known.holders and await self._is_broken(name)
+        is_broken = known is not None and known.holders and await self._is_mount_broken(name)
         async with self._lock(name):
             if known is not None and known is self._mounts.get(name):
                 users = await asyncio.to_thread(self._users, name)
@@ -146,16 +146,16 @@ class PluginVolumes:
                 if is_broken or not known.holders:
                     await self._unmount(name)
 
-    async def _is_broken(self, name: str) -> bool:
+    async def _is_mount_broken(self, name: str) -> bool:
         return not is_mounted(self._directory / name) or await is_dead(self._directory / name)
 
     async def _mount(self, plugin: Endpoint, name: str) -> None:
         new = self._mounts[name] = _Mount(plugin.name, secrets.token_hex(32))
         self._added.beat()
-        await self._save(name)
+        await self._save_mount_record(name)
         response = await plugin.call("VolumeDriver.Mount", CALL_TIMEOUT, Name=name, ID=new.id)
-        new.source = str(plugin.on_host(response.get("mountpoint", "")))
-        await self._save(name)
+        new.source = str(plugin.to_host_path(response.get("mountpoint", "")))
+        await self._save_mount_record(name)
         try:
             await mount({"type": "none", "o": "bind", "device": new.source}, self._directory / name)
         except FailedPrecondition as error:
@@ -163,8 +163,8 @@ class PluginVolumes:
         # If the plugin has exited meanwhile, this may be the empty directory below its mount.
         await self.drivers.require(plugin.name)
         if is_mounted(self._directory / name, whole=True):
-            await run_shielded(asyncio.to_thread(durable.write_atomically, self._filesystem_mark(name), b""))
-        elif exists(self._filesystem_mark(name)):
+            await run_shielded(asyncio.to_thread(durable.write_atomically, self._own_filesystem_marker(name), b""))
+        elif exists(self._own_filesystem_marker(name)):
             raise PluginRefused(plugin.name, "did not mount the volume again after a failure; restart the plugin")
 
     async def _unmount(self, name: str) -> None:
@@ -192,10 +192,10 @@ class PluginVolumes:
         if known.source and await is_dead(Path(known.source)):
             await asyncio.to_thread(unmount, Path(known.source))
         elif is_clean:
-            await run_shielded(asyncio.to_thread(durable.remove, self._filesystem_mark(name)))
-        await self._forget(name)
+            await run_shielded(asyncio.to_thread(durable.remove, self._own_filesystem_marker(name)))
+        await self._remove_mount_record(name)
 
-    async def _plugin(self, spec: VolumeSpec) -> Endpoint:
+    async def _require_plugin(self, spec: VolumeSpec) -> Endpoint:
         found = await self.drivers.require(plugin_of(spec))
         return replace(found, secrets=(*found.secrets, *spec.options.values()))
 
@@ -206,15 +206,15 @@ class PluginVolumes:
     def _mounts(self) -> dict[str, _Mount]:
         return {path.stem: _Mount(**json.loads(path.read_bytes())) for path in self._records.glob("[!.]*.json")}
 
-    async def _save(self, name: str) -> None:
+    async def _save_mount_record(self, name: str) -> None:
         await asyncio.to_thread(durable.make_directory, self._records)
         text = json.dumps(asdict(self._mounts[name])).encode()
         await run_shielded(asyncio.to_thread(durable.write_atomically, self._records / f"{name}.json", text))
 
-    def _filesystem_mark(self, name: str) -> Path:
+    def _own_filesystem_marker(self, name: str) -> Path:
         return self._records / f"{name}.fs"
 
-    async def _forget(self, name: str) -> None:
+    async def _remove_mount_record(self, name: str) -> None:
         await run_shielded(asyncio.to_thread(durable.remove, self._records / f"{name}.json"))
         self._mounts.pop(name, None)
 

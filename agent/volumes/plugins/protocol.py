@@ -85,7 +85,7 @@ class Endpoint:
             raise PluginRefused(self.name, f"refused {action}: {sanitize_message(reason, self.secrets)}")
         return found
 
-    def on_host(self, mountpoint: object) -> Path:
+    def to_host_path(self, mountpoint: object) -> Path:
         """Translates a mount point that the plugin returned into a path on the host.
 
         Raises PluginRefused if the host cannot see it."""

@@ -42,7 +42,7 @@ class VolumeBackups:
         for each in repositories:
             with self._recording_error(results[each.volume]):
                 restic = Restic(each)
-                ready[each.volume] = restic, await self._prepare(each.volume, restic)
+                ready[each.volume] = restic, await self._prepare_backup(each.volume, restic)
         async with snapshots(self.store, list(ready), frozen, self.clock) as paths:
             at, tags = (label.at.seconds, as_tags(label)) if label.HasField("at") else (self.clock.wall(), [])
             await asyncio.gather(*map(self._update_copies, ready))  # one round serves a whole set
@@ -51,26 +51,26 @@ class VolumeBackups:
                     made = await restic.back_up(paths[name], at, [volume_versions.as_tag(version), *tags])
                     results[name].backup.CopyFrom(made)
         for each in repositories:
-            if not results[each.volume].error and not self._is_damaged(each):
+            if not results[each.volume].error and not self._is_repository_damaged(each):
                 with self._recording_error(results[each.volume]):
                     async with self.store.scratch() as cache:
                         await ready[each.volume][0].remove_old(cache)
         return list(results.values())
 
-    async def _prepare(self, name: str, restic: Restic) -> About:
+    async def _prepare_backup(self, name: str, restic: Restic) -> About:
         """Prepares the repository, and returns the volume's version for the new backup.
 
         Raises Conflict if the latest backup has writes that the volume lacks."""
         await restic.prepare()
         latest = volume_versions.of_latest(await restic.backups())
-        self.store.local(name)
+        self.store.local_directory(name)
         version = await next_copy_metadata(self.store, name, self.freezer)
         if latest is not None and volume_versions.conflicts_with(version, latest):
-            self.store.history.fork(name)
+            self.store.history.start_new_branch(name)
             raise Conflict("the latest backup has writes that the volume lacks, so it stays the latest")
         return version
 
-    def _is_damaged(self, repository: BackupRepository) -> bool:
+    def _is_repository_damaged(self, repository: BackupRepository) -> bool:
         """Whether a read-back, which verifies stored backups, has found damage in the repository.
 
         It looks at the current state, because the damage may have been found since this backup began."""

@@ -111,7 +111,7 @@ async def capture_together(
             await made.prepare()
         async with quiesce():
             for made in captures.values():
-                await made.take()
+                await made.copy_last_changes()
         for target, made in captures.items():
             await made.build(target)
 
@@ -119,9 +119,9 @@ async def capture_together(
 class Capture:
     """Makes a point-in-time copy of `source` in a scratch directory, in three steps.
 
-    Call `prepare` while the containers run, `take` while they are frozen, and `build` afterwards. Unless it is `whole`,
-    the copy has only the files that differ from the file list `listing`. Files whose changed blocks go into `patches`
-    are left out.
+    Call `prepare` while the containers run, `copy_last_changes` while they are frozen, and `build` afterwards. Unless
+    it is `whole`, the copy has only the files that differ from the file list `listing`. Files whose changed blocks go
+    into `patches` are left out.
 
     The steps raise ResourceExhausted if the disk is full, or another SwarmError."""
 
@@ -152,22 +152,21 @@ class Capture:
             await asyncio.to_thread(self._thread.shutdown)  # the thread must not write while the files are removed
 
     async def prepare(self, unsent: Iterable[bytes] = ()) -> None:
-        """Copies most files while the containers still run. Raises DeadlineExceeded if `take` would need too long a
-        freeze.
+        """Copies most files while the containers still run. Raises DeadlineExceeded if the rest needs too long a freeze.
 
         The files in `unsent` are captured even if they have not changed since the file list."""
-        async with self._step(SYNC_TIMEOUT):
+        async with self._translating_errors(SYNC_TIMEOUT):
             self._changed = await self._processes.enter_async_context(change_detector(self._source, self._listing))
-        async with self._step():
-            await self._run(self._pool.add_listed, unsent)
+        async with self._translating_errors():
+            await self._run_in_thread(self._pool.add_listed, unsent)
         took = math.inf
         for _ in range(MAX_PASSES):
             began, settled = self._clock.monotonic(), await settle(self._source, self._clock, self._limits)
             synced = self._clock.monotonic()
-            async with self._step(SYNC_TIMEOUT):
+            async with self._translating_errors(SYNC_TIMEOUT):
                 changed = await self._changed()
-            async with self._step():
-                await self._run(self._pool.add_before_freeze, changed, settled)
+            async with self._translating_errors():
+                await self._run_in_thread(self._pool.add_before_freeze, changed, settled)
             took, before = self._clock.monotonic() - began, took
             expected = self._clock.monotonic() - synced
             if expected <= self._limits.max_frozen and (took <= self._limits.short_pass or took > before / 2):
@@ -180,28 +179,28 @@ class Capture:
         """Keeps copying the changed blocks of the tracked files until the freeze begins.
 
         Other volumes or nodes may need minutes until they are ready for the freeze."""
-        with suppress(OSError, SwarmError):  # `take` repeats the work
+        with suppress(OSError, SwarmError):  # `copy_last_changes` repeats the work
             while self._pool.followed:
                 await asyncio.sleep(self._limits.keep_up)
-                await self._run(self._pool.keep_up)
+                await self._run_in_thread(self._pool.update_tracked_files)
 
-    async def take(self) -> None:
+    async def copy_last_changes(self) -> None:
         """Copies the rest of the files. Call this while no container writes. Raises DeadlineExceeded if it takes too long."""
-        async with self._step(self._limits.max_frozen):
+        async with self._translating_errors(self._limits.max_frozen):
             await cancel_and_wait(*self._keeping_up)
-            await self._run(self._pool.add_during_freeze, await self._changed())
+            await self._run_in_thread(self._pool.add_during_freeze, await self._changed())
 
     async def build(self, target: Path) -> None:
         """Builds the directory `target` from the captured files, and updates `listing` to the captured instant."""
-        async with self._step():
-            await self._run(self._pool.build, target)
+        async with self._translating_errors():
+            await self._run_in_thread(self._pool.build, target)
         await remove_tree(self._pool.directory)
 
-    async def _run(self, work: Callable[..., None], *arguments: object) -> None:
+    async def _run_in_thread(self, work: Callable[..., None], *arguments: object) -> None:
         await asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
 
     @asynccontextmanager
-    async def _step(self, timeout: float | None = None) -> AsyncIterator[None]:
+    async def _translating_errors(self, timeout: float | None = None) -> AsyncIterator[None]:
         name = self._source.name
         try:
             async with asyncio.timeout(timeout) as deadline:

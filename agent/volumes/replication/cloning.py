@@ -40,14 +40,14 @@ async def clone(
         places = {each.name: await stack.enter_async_context(store.scratch()) for each in request.volumes}
         live = {each.source: places[each.name] for each in request.volumes if not each.HasField("repository")}
         sizes = {name: await store.size(name) or 0 for name in live}
-        unshared = [name for name, place in live.items() if not has_reflinks(store.local(name), place)]
+        unshared = [name for name, place in live.items() if not has_reflinks(store.local_directory(name), place)]
         response.shares_blocks = bool(live) and not unshared
         if unshared:
             await _make_room(live[unshared[0]], sum(sizes[name] for name in unshared))
 
         async def fill_scratch_directories() -> None:
             if live:
-                response.frozen_seconds = await _capture(store, live, frozen, clock)
+                response.frozen_seconds = await _capture_volumes(store, live, frozen, clock)
             if backups := await _restore_backups(request, places):
                 response.contents_at.CopyFrom(min((each.contents_at for each in backups), key=lambda at: at.seconds))
 
@@ -83,7 +83,7 @@ async def _report_progress(
 async def _restore_backups(request: CloneVolumesRequest, places: Mapping[str, Path]) -> list[Backup]:
     """Restores each requested volume that starts from a backup into its directory in `places`. Returns the backups."""
     from_backups = (each for each in request.volumes if each.HasField("repository"))
-    return [await _restore(each.repository, each.backup_id, places[each.name]) for each in from_backups]
+    return [await _restore_backup(each.repository, each.backup_id, places[each.name]) for each in from_backups]
 
 
 async def _install_all(
@@ -95,7 +95,7 @@ async def _install_all(
         content = places[each.name] / CONTENT
         try:
             if keep is None:
-                await _install(store, VolumeSpec(name=each.name, labels={STACK_LABEL: request.stack}), content)
+                await _install_volume(store, VolumeSpec(name=each.name, labels={STACK_LABEL: request.stack}), content)
             else:
                 await keep(each.source, each.name, content)
         except OSError as error:
@@ -111,10 +111,10 @@ async def _make_room(place: Path, needed: int) -> None:
         raise ResourceExhausted(f"the copy needs {needed / 1e6:,.0f} MB, and {error}") from None
 
 
-async def _capture(store: VolumeStore, places: Mapping[str, Path], frozen: Frozen, clock: Clock) -> float:
+async def _capture_volumes(store: VolumeStore, places: Mapping[str, Path], frozen: Frozen, clock: Clock) -> float:
     """Copies each volume into its directory in `places`, all at one instant. Returns the seconds for which containers
     were frozen."""
-    targets = {store.local(name): place / CONTENT for name, place in places.items()}
+    targets = {store.local_directory(name): place / CONTENT for name, place in places.items()}
     scratch, seconds = next(iter(places.values())), 0.0
 
     @asynccontextmanager
@@ -129,7 +129,7 @@ async def _capture(store: VolumeStore, places: Mapping[str, Path], frozen: Froze
     return seconds
 
 
-async def _restore(repository: BackupRepository, backup_id: str, place: Path) -> Backup:
+async def _restore_backup(repository: BackupRepository, backup_id: str, place: Path) -> Backup:
     """Restores a backup into `place`: the one with this id, or without an id the newest."""
     restic = Restic(repository)
     backups = [each for each in await restic.backups() if backup_id in ("", each.id)]
@@ -145,13 +145,13 @@ async def _restore(repository: BackupRepository, backup_id: str, place: Path) ->
     return backups[-1]
 
 
-async def _install(store: VolumeStore, spec: VolumeSpec, content: Path) -> None:
+async def _install_volume(store: VolumeStore, spec: VolumeSpec, content: Path) -> None:
     def put_in_place() -> None:
         store.replace(spec.name, content, spec)
-        store.history.restored(spec.name, None, None)
+        store.history.record_restore(spec.name, None, None)
 
     await durable.sync_trees(content)
-    async with store.at_rest(spec.name) as path:
+    async with store.lock_unused_local(spec.name) as path:
         if exists(path) and store.labels(spec.name) != dict(spec.labels):
             raise AlreadyExists(f"the volume {spec.name} exists already; choose another name for the stack")
-        await store.change(put_in_place)
+        await store.change_on_disk(put_in_place)

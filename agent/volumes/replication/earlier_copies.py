@@ -15,7 +15,7 @@ from agent.volumes.store import VolumeStore
 
 def earlier_copy_times(store: VolumeStore, name: str) -> list[Timestamp]:
     """The points in time of this node's retained older copies of the volume, newest first."""
-    return [about.contents_at for about, _ in store.copies.earlier(name)]
+    return [about.contents_at for about, _ in store.copies.earlier_copies(name)]
 
 
 @asynccontextmanager
@@ -24,9 +24,12 @@ async def earlier_copy(store: VolumeStore, name: str, at: Timestamp) -> AsyncIte
 
     Replication continues meanwhile. Raises SwarmError."""
     async with store.scratch() as directory:
-        async with store.copies.hold(name, interrupt_after=LOCK_TIMEOUT / 2):
-            newest = store.copies.complete(name)
-            kept = [*([(newest, store.copies.content(name))] if newest else []), *store.copies.earlier(name)]
+        async with store.copies.locked(name, interrupt_after=LOCK_TIMEOUT / 2):
+            newest = store.copies.metadata(name)
+            kept = [
+                *([(newest, store.copies.complete_directory(name))] if newest else []),
+                *store.copies.earlier_copies(name),
+            ]
             files = next(
                 (path for about, path in kept if about.contents_at.ToNanoseconds() <= at.ToNanoseconds()), None
             )

@@ -49,22 +49,22 @@ class Freezer:
         async with self._lock, AsyncExitStack() as stack:
             await asyncio.sleep(self._admitted_until - asyncio.get_running_loop().time())
             for container_id in await asyncio.to_thread(users):
-                if await self._runs(container_id):
+                if await self._is_running_unpaused(container_id):
                     self._place.mkdir(parents=True, exist_ok=True)
                     (self._place / container_id).touch()
                     stack.push_async_callback(lambda id_: run_shielded(self._thaw(id_)), container_id)
                     await self.runtime.pause(container_id)
             yield
             for container_id in await asyncio.to_thread(users):
-                if await self._runs(container_id):
+                if await self._is_running_unpaused(container_id):
                     raise Unavailable(f"container {container_id} started while the files were copied")
 
-    async def _runs(self, container_id: str) -> bool:
+    async def _is_running_unpaused(self, container_id: str) -> bool:
         state = await self.runtime.state(container_id)
         return state is not None and state.phase is ContainerPhase.RUNNING and not state.paused
 
     @asynccontextmanager
-    async def prepared(self, users: Sequence[str], commands: types.VolumeCopies) -> AsyncIterator[None]:
+    async def between_copy_commands(self, users: Sequence[str], commands: types.VolumeCopies) -> AsyncIterator[None]:
         """Runs the volume's `before` command in each running container of `users`, and its `after` command when the
         block ends.
 
@@ -77,20 +77,20 @@ class Freezer:
         failures = []
         try:
             for user in running:
-                await self._execute(user, commands.before)
+                await self._run_command(user, commands.before)
             yield
         finally:
             for user in running:
                 try:
                     if commands.after:
-                        await self._execute(user, commands.after)
+                        await self._run_command(user, commands.after)
                 except SwarmError as error:  # the other containers still need the command
                     log.warning("container %s: %s", user, error)
                     failures.append(error)
         if failures:
             raise failures[0]
 
-    async def _execute(self, container_id: str, command: str) -> None:
+    async def _run_command(self, container_id: str, command: str) -> None:
         words = ("/bin/sh", "-c", command)
         result = await self.runtime.exec(container_id, words, timeout=COMMAND_TIMEOUT)
         if result.exit_code != 0:

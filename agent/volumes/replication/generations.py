@@ -40,42 +40,42 @@ async def activate(store: VolumeStore, volume: types.Volume, node_id: str, clock
         return
     if volume.home.node_id != node_id or volume.home.HasField("leaving_since"):
         raise FailedPrecondition(f"the volume {volume.spec.name} belongs to another node now, or moves there")
-    async with store.activation_lock(volume.spec.name):
+    async with store.lock_for_choosing_files(volume.spec.name):
         try:
-            await _activate(store, volume, clock)
+            await _put_into_use(store, volume, clock)
         except OSError as error:
             raise disk_error(error, store.path(volume.spec.name)) from error
 
 
-async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> None:
+async def _put_into_use(store: VolumeStore, volume: types.Volume, clock: Clock) -> None:
     name, place = volume.spec.name, store.path(volume.spec.name)
-    own, copy = store.history.read(name), store.copies.complete(name)
+    own, copy = store.history.read(name), store.copies.metadata(name)
     place.parent.mkdir(parents=True, exist_ok=True)
     if volume.home.filled:
-        _check_still_here(store, volume, own)
+        _check_files_not_lost(store, volume, own)
     source = ContentsSource.OWN if volume.home.filled else volume_versions.choose(volume, own, copy)
     if source is ContentsSource.OWN:
-        await asyncio.to_thread(_record_activation, store, volume, None if exists(place) else About())
+        await asyncio.to_thread(_record_put_into_use, store, volume, None if exists(place) else About())
         return
     if source is ContentsSource.EMPTY:
         await protect_copy(store, volume, metadata_after_activation(About(), volume, store.swarm.epoch()), clock)
     duplicate = ""
-    async with store.unused(name), store.copies.hold(name, interrupt_after=0):
+    async with store.lock_unused(name), store.copies.locked(name, interrupt_after=0):
         await store.expected.discard(name)
-        copy = store.copies.complete(name) if source is ContentsSource.COPY else None
-        if copy is None or exists(store.copies.content(name)):  # else an earlier attempt has moved it
+        copy = store.copies.metadata(name) if source is ContentsSource.COPY else None
+        if copy is None or exists(store.copies.complete_directory(name)):  # else an earlier attempt has moved it
             if exists(place):
                 aside = superseded_name(store, name, clock.wall())
                 if _has_all_writes(copy, store.history.read(name)):
                     duplicate = aside
-                await store.change(store.rename, name, aside)
+                await store.change_on_disk(store.rename, name, aside)
             if copy is not None:
                 spec = types.VolumeSpec(name=name, labels=volume.spec.labels)
                 used_at = seconds_of(volume.namesake.used_at) or None
-                await store.change(store.replace, name, store.copies.content(name), spec, used_at)
-        store.history.fork(name)
-        await asyncio.to_thread(_record_activation, store, volume, copy or About(), is_copy=copy is not None)
-        await store.copies.forget(name)
+                await store.change_on_disk(store.replace, name, store.copies.complete_directory(name), spec, used_at)
+        store.history.start_new_branch(name)
+        await asyncio.to_thread(_record_put_into_use, store, volume, copy or About(), is_copy=copy is not None)
+        await store.copies.remove_while_locked(name)
     if duplicate:  # last, so that an interruption loses nothing
         store.duplicates[duplicate] = name
         store.swarm.changed()
@@ -105,12 +105,14 @@ def metadata_after_activation(taken: About, volume: types.Volume, epoch: int, *,
     return about
 
 
-def _record_activation(store: VolumeStore, volume: types.Volume, taken: About | None, *, is_copy: bool = False) -> None:
+def _record_put_into_use(
+    store: VolumeStore, volume: types.Volume, taken: About | None, *, is_copy: bool = False
+) -> None:
     """Writes the volume's metadata after this node has put the contents `taken` into use.
 
     If `taken` is None, the files that were in the volume's directory stay in use."""
     name = volume.spec.name
-    with store.history.changing(name) as about:
+    with store.history.edit_metadata(name) as about:
         about.CopyFrom(
             metadata_after_activation(about if taken is None else taken, volume, store.swarm.epoch(), is_copy=is_copy)
         )
@@ -123,7 +125,7 @@ def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> 
     """Records in the metadata of this node's old contents that the volume is now used on the node `node_name`.
 
     The record is on this node's disk, so restoring a snapshot of the managers' state cannot undo it. Raises OSError."""
-    with store.history.changing(volume.spec.name) as about:
+    with store.history.edit_metadata(volume.spec.name) as about:
         if (successor := successor_of(about, volume, node_name, store.swarm.epoch())) != about.successor:
             about.successor.CopyFrom(successor)
 
@@ -143,13 +145,13 @@ async def set_namesakes_aside(store: VolumeStore, clock: Clock) -> None:
 
     Namesakes are unrelated volumes that have the same name on several nodes. Another slot can then get a volume of that
     name here."""
-    for about in await asyncio.to_thread(store.own):
+    for about in await asyncio.to_thread(store.metadata_of_own_volumes):
         name, is_namesake = about.volume, about.volume_id.startswith(volume_versions.NAMESAKE)
         if is_namesake and volume_versions.is_left_behind(about) and not store.users(name):
-            async with store.activation_lock(name), store.unused(name):
+            async with store.lock_for_choosing_files(name), store.lock_unused(name):
                 if store.history.read(name) == about:
                     await store.expected.discard(name)
-                    await store.change(store.rename, name, superseded_name(store, name, clock.wall()))
+                    await store.change_on_disk(store.rename, name, superseded_name(store, name, clock.wall()))
 
 
 def is_replaced_by(own: About, current: About) -> bool:
@@ -160,7 +162,7 @@ def is_replaced_by(own: About, current: About) -> bool:
     )
 
 
-def _check_still_here(store: VolumeStore, volume: types.Volume, own: About | None) -> None:
+def _check_files_not_lost(store: VolumeStore, volume: types.Volume, own: About | None) -> None:
     """Raises FailedPrecondition if the primary node has lost the contents."""
     place = store.path(volume.spec.name)
     is_current = own is not None and own.volume_id == volume.id and own.generation >= volume.home.generation
@@ -178,18 +180,22 @@ async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About
     Call this before `incoming` replaces the copy. Raises Conflict if the managers have not decided to give up those
     writes. Also raises other SwarmErrors."""
     name = volume.spec.name
-    async with store.copies.hold(name, interrupt_after=0):
-        copy = store.copies.complete(name)
+    async with store.copies.locked(name, interrupt_after=0):
+        copy = store.copies.metadata(name)
         if copy is None or not must_keep(copy, incoming, volume):
             return
         try:
-            if exists(store.copies.content(name)):  # else an earlier attempt has moved it
-                await store.change(store.keep, superseded_name(store, name, clock.wall()), store.copies.content(name))
+            if exists(store.copies.complete_directory(name)):  # else an earlier attempt has moved it
+                await store.change_on_disk(
+                    store.keep_as_volume,
+                    superseded_name(store, name, clock.wall()),
+                    store.copies.complete_directory(name),
+                )
         except OSError as error:
             raise disk_error(error, store.path(name)) from error
         finally:
-            if not exists(store.copies.content(name)):  # a copy without its files must not become the volume
-                await store.copies.forget(name)
+            if not exists(store.copies.complete_directory(name)):  # a copy without its files must not become the volume
+                await store.copies.remove_while_locked(name)
 
 
 def must_keep(copy: About, incoming: About, volume: types.Volume) -> bool:

@@ -26,7 +26,7 @@ async def apply_patches(
 
     That can take long, because a file may have to be copied whole. So it regularly yields an empty response, which
     shows the sender that this node is alive."""
-    spares, loop, abandoned = copies.spares(volume), asyncio.get_running_loop(), threading.Event()
+    spares, loop, abandoned = copies.spare_files(volume), asyncio.get_running_loop(), threading.Event()
     room = 0.0  # bytes until the next check
 
     def awaited[T](work: Coroutine[Any, Any, T]) -> T:
@@ -43,10 +43,10 @@ async def apply_patches(
     def check(size: int) -> None:
         nonlocal room
         if (room := room - size) < 0 or abandoned.is_set():
-            room = min(awaited(copies.free_space(volume)), CHECKED_BYTES) - size
+            room = min(awaited(copies.writable_bytes(volume)), CHECKED_BYTES) - size
 
     messages = iter(lambda: awaited(following()), None)
-    applying = asyncio.create_task(asyncio.to_thread(spares.apply, target, messages, check))
+    applying = asyncio.create_task(asyncio.to_thread(spares.apply_patches, target, messages, check))
     try:
         while not (await asyncio.wait([applying], timeout=SIGN_INTERVAL))[0]:
             yield CopyTransfer(data=b"")

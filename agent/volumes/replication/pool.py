@@ -87,12 +87,12 @@ class Pool:
                 self._listed_names.setdefault(parent, bytearray()).extend(name + b"/")
             if self._whole or time == b"d":
                 wanted[path] = listed
-        self._check_room(partial(self._visit, wanted))
+        self._check_room(partial(self._open_each, wanted))
         self._missed = set(wanted)
-        for path, handle, status in self._visit(wanted):
+        for path, handle, status in self._open_each(wanted):
             if version(status) == wanted[path]:
                 with ignoring(errno.ENODATA):  # an attribute was just removed, so this version is outdated
-                    self._note(path, handle, status)
+                    self._add_path(path, handle, status)
                     self._missed.remove(path)
         self._missed.update(unsent)
 
@@ -100,27 +100,29 @@ class Pool:
         """Copies the changed and new files while the containers still run. Small files that may still be written are
         left for the freeze."""
         self._settled = settled
-        visit = partial(self._visit, self._missed.union(changed), with_new=True)
+        visit = partial(self._open_each, self._missed.union(changed), with_new=True)
         self._check_room(visit)
         self._add_settled_or_large(visit())
 
-    def keep_up(self) -> None:
+    def update_tracked_files(self) -> None:
         """Copies the newly changed blocks of the files in `followed`."""
-        self._add_settled_or_large(self._visit(self.followed))
+        self._add_settled_or_large(self._open_each(self.followed))
 
     def _add_settled_or_large(self, found: Iterator[_Found]) -> None:
         followed = set()
         for path, handle, status in found:
             settled = self._settled.includes(status)
-            if self._patches is not None and self._patches.add(path, handle, status, self._check_write, self._settled):
+            if self._patches is not None and self._patches.add_changed_blocks(
+                path, handle, status, self._check_write, self._settled
+            ):
                 followed.add(path)
-            elif not stat.S_ISDIR(status.st_mode) and (settled or self._is_worth_following(status)):
+            elif not stat.S_ISDIR(status.st_mode) and (settled or self._is_worth_tracking(status)):
                 with ignoring(errno.ENODATA):
-                    if self._add(handle, status, settled=settled) in self._blocks and not settled:
+                    if self._add_file(handle, status, settled=settled) in self._blocks and not settled:
                         followed.add(path)
         self.followed = followed
 
-    def _is_worth_following(self, status: os.stat_result) -> bool:
+    def _is_worth_tracking(self, status: os.stat_result) -> bool:
         """Whether to track the file's writes block by block: it is large, or a direct write to it may still be running.
 
         A database with direct writes may have many small files of the second kind, although they are idle."""
@@ -132,15 +134,17 @@ class Pool:
         for path in self._changed:
             self._files.pop(path, None)
             self._directories.pop(path, None)
-        for path, handle, status in self._visit(self._changed, with_new=True):
+        for path, handle, status in self._open_each(self._changed, with_new=True):
             self._changed[path] = status
-            if self._patches is not None and self._patches.add(path, handle, status, self._check_write, self._settled):
-                self._patches.complete(path, handle, status)
+            if self._patches is not None and self._patches.add_changed_blocks(
+                path, handle, status, self._check_write, self._settled
+            ):
+                self._patches.finish_patch(path, handle, status)
             else:
-                self._note(path, handle, status)
+                self._add_path(path, handle, status)
 
     def build(self, target: Path) -> None:
-        self._update_list()
+        self._update_file_list()
         paths = set(self._directories if self._whole else [b""])
         for path in (*self._files, *(path for path, status in self._changed.items() if status is not None)):
             parent = path if path in self._directories else split(path)[0]
@@ -156,7 +160,7 @@ class Pool:
         for directory, attributes in reversed(directories.items()):
             write_attributes(directory, attributes)
 
-    def _update_list(self) -> None:
+    def _update_file_list(self) -> None:
         """Updates the file list with the files that have changed.
 
         It also adds the other hard links of each captured file to the capture, or rsync would break those links."""
@@ -174,7 +178,7 @@ class Pool:
             with Path(path_of(self._listing.fileno())).open("wb") as listing:
                 shutil.copyfileobj(new, listing)
 
-    def _visit(self, paths: Iterable[bytes], *, with_new: bool = False) -> Iterator[_Found]:
+    def _open_each(self, paths: Iterable[bytes], *, with_new: bool = False) -> Iterator[_Found]:
         """Yields the path, an O_PATH descriptor and the status of each of the `paths` that exists.
 
         If `with_new` is set, it also yields what the visited directories contain and the file list lacks."""
@@ -201,20 +205,22 @@ class Pool:
         """Raises ResourceExhausted if the files that `visit` yields do not fit on the disk, which the containers use
         too."""
         if not has_reflinks(self._source, self.directory):
-            copied = (status for path, _, status in visit() if self._patches is None or not self._patches.follows(path))
-            sizes = {_inode(status): 512 * status.st_blocks for status in copied if stat.S_ISREG(status.st_mode)}
+            copied = (
+                status for path, _, status in visit() if self._patches is None or not self._patches.tracks_file(path)
+            )
+            sizes = {_inode_key(status): 512 * status.st_blocks for status in copied if stat.S_ISREG(status.st_mode)}
             new = sizes.keys() - self._versions.keys() - self._updatable
             check_room(self.directory, sum(sizes[inode] for inode in new))
 
-    def _note(self, path: bytes, handle: int, status: os.stat_result) -> None:
+    def _add_path(self, path: bytes, handle: int, status: os.stat_result) -> None:
         if stat.S_ISDIR(status.st_mode):
             self._directories[path] = read_attributes(path_of(handle), status)
         else:
-            self._files[path] = self._add(handle, status, settled=True)
+            self._files[path] = self._add_file(handle, status, settled=True)
 
-    def _add(self, handle: int, status: os.stat_result, *, settled: bool) -> str:
+    def _add_file(self, handle: int, status: os.stat_result, *, settled: bool) -> str:
         """Makes sure that the pool has this version of a file. Returns its name there."""
-        inode = _inode(status)
+        inode = _inode_key(status)
         if self._versions.get(inode) == status.st_ctime_ns:
             return inode
         copy, attributes = self.directory / inode, read_attributes(path_of(handle), status)
@@ -226,7 +232,9 @@ class Pool:
             copy.unlink(missing_ok=True)
         if stat.S_ISREG(status.st_mode):
             with opened(path_of(handle), os.O_RDONLY) as old, opened(str(copy), os.O_RDWR | os.O_CREAT) as new:
-                if self._copy_changes(old, new, status, is_new=is_new) or self._copy(old, new, status, is_new=is_new):
+                if self._copy_changes(old, new, status, is_new=is_new) or self._copy_whole_file(
+                    old, new, status, is_new=is_new
+                ):
                     self._updatable.add(inode)
         elif stat.S_ISLNK(status.st_mode):
             copy.symlink_to(os.readlink("", dir_fd=handle))
@@ -239,21 +247,21 @@ class Pool:
 
     def _copy_changes(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
         """Copies only the file's changed blocks. Returns False if they are not known."""
-        blocks = self._blocks.pop(_inode(status), None)  # so an error cannot lose changes
-        if is_new and self._is_worth_following(status) and self._limits.max_followed and not self._is_frozen:
+        blocks = self._blocks.pop(_inode_key(status), None)  # so an error cannot lose changes
+        if is_new and self._is_worth_tracking(status) and self._limits.max_followed and not self._is_frozen:
             blocks = follow(self._source)
-        if blocks is None or (changes := blocks.take(old, status.st_size)) is None:
+        if blocks is None or (changes := blocks.take_changes(old, status.st_size)) is None:
             return False
         if not (is_new and reflink(old, new)):
             with opened(path_of(old), os.O_RDONLY | os.O_DIRECT) as direct:
                 files.write(new, files.read(direct, changes.changed), self._check_write)
         files.shape(new, status.st_size, changes.holes)
-        self._blocks[_inode(status)] = blocks
+        self._blocks[_inode_key(status)] = blocks
         if len(self._blocks) > self._limits.max_followed:
             del self._blocks[min(self._blocks, key=lambda inode: self._blocks[inode].size)]
         return True
 
-    def _copy(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
+    def _copy_whole_file(self, old: int, new: int, status: os.stat_result, *, is_new: bool) -> bool:
         """Copies the whole file, or updates its copy in place.
 
         Returns whether the next update should be in place too. That is quicker only for a large file with few holes,
@@ -299,5 +307,5 @@ class Pool:
         check_room(self.directory, size)
 
 
-def _inode(status: os.stat_result) -> str:
+def _inode_key(status: os.stat_result) -> str:
     return f"{status.st_dev}-{status.st_ino}"

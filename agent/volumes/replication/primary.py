@@ -91,12 +91,12 @@ class PrimaryVolumes:
             comparisons=self._comparisons,
             changed=self._changed,
         )
-        self.used, self.missing = self.store.used(), self.store.missing()  # as last reported
+        self.used, self.missing = self.store.data_volumes(), self.store.lost_volumes()  # as last reported
         for used in self.used:  # earlier releases wrote no markers
             if not used.by_hand:
                 self.store.expected.add(used.name)
 
-    def assigned(self) -> None:
+    def on_new_assignments(self) -> None:
         """Wakes the loop, because the managers have sent new assignments. It does nothing on a node without volumes."""
         if self.used or self._reported or self._progress or self.mirror().every(types.Volume):
             self.changed()
@@ -121,13 +121,15 @@ class PrimaryVolumes:
         It does not wait for a report to the managers. Nodes report their copies at once when the primary node is lost
         (`may_be_last_copy`)."""
         volume = self.store.swarm.declared(name)
-        if volume is None or volume not in self.mine():
+        if volume is None or volume not in self.volumes_in_use_here():
             return
-        progress = self._track(volume)
+        progress = self._state_of(volume)
         progress.wanted_at = self.clock.monotonic()
         self.changed()
         await self._changed.wait_until(
-            lambda: progress.covered >= progress.wanted_at or progress.problem or progress.due(volume) == NEVER,
+            lambda: (
+                progress.covered >= progress.wanted_at or progress.problem or progress.next_round_at(volume) == NEVER
+            ),
             CATCH_UP_TIMEOUT,
         )
 
@@ -139,8 +141,8 @@ class PrimaryVolumes:
 
         def copied() -> dict[str, ReplicationState]:
             """The progress of this node's volumes that need another round, by name."""
-            mine = ((each, self._track(each)) for each in self.mine())
-            return {volume.spec.name: progress for volume, progress in mine if progress.due(volume) < NEVER}
+            mine = ((each, self._state_of(each)) for each in self.volumes_in_use_here())
+            return {volume.spec.name: progress for volume, progress in mine if progress.next_round_at(volume) < NEVER}
 
         for progress in copied().values():
             progress.stopped_at = now
@@ -152,23 +154,29 @@ class PrimaryVolumes:
         """Copies, compares and reports this node's volumes until cancelled."""
         for each in self.used:  # earlier releases wrote no metadata
             with suppress(OSError):  # the next container tries again
-                await asyncio.to_thread(self.store.history.ensure, each.name)
+                await asyncio.to_thread(self.store.history.ensure_version, each.name)
         sizes, measuring, pace = ReplacedSizes(self.store), None, ScanPace(SCAN_RATE)
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._schedule(group))
+            group.create_task(self._schedule_rounds(group))
             group.create_task(self._room.run())
             group.create_task(self._comparisons.run())
             while True:
                 changed = self._changed.upcoming  # also notices changes during this pass
-                if not await self._adopt():  # a failed attempt is a change too, and must not repeat itself at once
+                if (
+                    not await self._apply_primary_nodes()
+                ):  # a failed attempt is a change too, and must not repeat itself at once
                     changed = self._changed.upcoming
-                mine = self.mine()
+                mine = self.volumes_in_use_here()
                 for volume in mine:
-                    self._track(volume)
-                await self._comparisons.find_leftovers()
-                held, used = await asyncio.to_thread(lambda: (self.held(), self.store.used()))
-                missing, versions = await asyncio.to_thread(lambda: (self.store.missing(), self.store.contents()))
-                if (unmeasured := sizes.fill_in(used, versions)) and (measuring is None or measuring.done()):
+                    self._state_of(volume)
+                await self._comparisons.schedule_leftovers()
+                held, used = await asyncio.to_thread(lambda: (self.volume_reports(), self.store.data_volumes()))
+                missing, versions = await asyncio.to_thread(
+                    lambda: (self.store.lost_volumes(), self.store.version_reports())
+                )
+                if (unmeasured := sizes.fill_in_known_sizes(used, versions)) and (
+                    measuring is None or measuring.done()
+                ):
                     measuring = group.create_task(sizes.measure(unmeasured))
                     measuring.add_done_callback(lambda _: self.changed())
                 age = self.clock.monotonic() - self._reported_at
@@ -182,12 +190,12 @@ class PrimaryVolumes:
                 if not await self._changed.wait_until(changed.is_set, timers.about(interval)):
                     if not (held or used or missing or versions or self.mirror().every(types.Volume)):
                         await self._wait_for_any_volume(changed)
-                    await asyncio.to_thread(self.store.history.read_again)
+                    await asyncio.to_thread(self.store.history.reload)
                 await pace.pause(max(len(used), len(held)))
 
     async def _wait_for_any_volume(self, changed: asyncio.Event) -> None:
         """Waits until `changed` is set or a volume appears on the disk, where the operator may have put it by hand."""
-        while not changed.is_set() and not await asyncio.to_thread(self.store.used):
+        while not changed.is_set() and not await asyncio.to_thread(self.store.data_volumes):
             await self._changed.wait_until(changed.is_set, timers.about(CHECK_INTERVAL))
 
     def describe(self, description: types.NodeDescription) -> None:
@@ -195,7 +203,7 @@ class PrimaryVolumes:
 
         They may have changed since `run` asked for a report. So this method records what it adds, and `run` detects
         changes against that."""
-        self._reported, contents = self.held(), self.store.contents()
+        self._reported, contents = self.volume_reports(), self.store.version_reports()
         description.volumes.extend(self._reported)
         description.contents.extend(contents)
         description.used_volumes.extend(self.used)
@@ -210,7 +218,7 @@ class PrimaryVolumes:
         sending = [each.spec.name for each in copied if set(copy_target_ids(each)) - self._progress[each.id].reached]
         wanted = (each.spec.name for each in declared if self.node_id in copy_target_ids(each))
         return VolumesToMeasure(
-            [each.name for each in self.used], sending, [each for each in wanted if not copies.complete(each)]
+            [each.name for each in self.used], sending, [each for each in wanted if not copies.metadata(each)]
         )
 
     def _needs_urgent_report(self, held: Sequence[types.HeldVolume]) -> bool:
@@ -222,7 +230,7 @@ class PrimaryVolumes:
             if each not in self._reported and (volume := self.mirror().find(types.Volume, each.volume_id))
         )
 
-    async def _adopt(self) -> bool:
+    async def _apply_primary_nodes(self) -> bool:
         """Applies the managers' choice of each volume's primary node to this node's disk. Returns False if any volume
         failed.
 
@@ -235,7 +243,7 @@ class PrimaryVolumes:
             primary, name = volume.home, volume.spec.name
             try:
                 if primary.node_id == self.node_id:
-                    if not self._is_active(volume, known.get(name)) and self._can_activate(volume):
+                    if not self._has_current_term(volume, known.get(name)) and self._can_put_into_use(volume):
                         await activate(store, volume, self.node_id, self.clock)
                 elif primary.node_id and name in known:
                     peer = mirror.peers.get(primary.node_id)
@@ -252,19 +260,19 @@ class PrimaryVolumes:
             return False
         return has_worked
 
-    def _is_active(self, volume: types.Volume, about: About | None) -> bool:
+    def _has_current_term(self, volume: types.Volume, about: About | None) -> bool:
         return about is not None and about.version.term == term_of(volume, self.store.swarm.epoch())
 
-    def _can_activate(self, volume: types.Volume) -> bool:
+    def _can_put_into_use(self, volume: types.Volume) -> bool:
         """Whether this node has the files that the volume should use, and the volume is not leaving this node."""
         primary, name = volume.home, volume.spec.name
         if is_leaving(volume):
             return False
-        if primary.generation == 1 or primary.filled or primary.keeps_own or volume in self.mine():
+        if primary.generation == 1 or primary.filled or primary.keeps_own or volume in self.volumes_in_use_here():
             return exists(self.store.path(name))
-        return self.store.copies.complete(name) is not None
+        return self.store.copies.metadata(name) is not None
 
-    def held(self) -> Sequence[types.HeldVolume]:
+    def volume_reports(self) -> Sequence[types.HeldVolume]:
         """Describes this node's volumes that have or had it as their primary node, and its copies of other volumes.
         Reads files."""
         found = {
@@ -275,21 +283,21 @@ class PrimaryVolumes:
                 contents_at=about.contents_at,
                 settled=about.left_at if about.HasField("left_at") else None,
             )
-            for about in self.store.copies.held()
+            for about in self.store.copies.all_metadata()
         }
         for name, held in found.items():
-            if (record := self.store.copies.comparison(name)).HasField("result"):
+            if (record := self.store.copies.comparison_record(name)).HasField("result"):
                 held.comparison.CopyFrom(record.result)
         copied_here = {
             each.spec.name for each in self.mirror().every(types.Volume) if self.node_id in copy_target_ids(each)
         }
-        for about in self.store.own():
+        for about in self.store.metadata_of_own_volumes():
             copy = found.get(about.volume)
             if copy is None or (copy.generation <= about.generation and about.volume not in copied_here):
-                found[about.volume] = self._own(about)
+                found[about.volume] = self._report_of_own_volume(about)
         return [found[name] for name in sorted(found)]
 
-    def _own(self, about: About) -> types.HeldVolume:
+    def _report_of_own_volume(self, about: About) -> types.HeldVolume:
         """Builds the report of one of this node's own volumes, with the state of its replication and of its move."""
         progress = self._progress.get(about.volume_id, ReplicationState())
         held = types.HeldVolume(name=about.volume, generation=about.generation, problem=progress.problem)
@@ -306,18 +314,18 @@ class PrimaryVolumes:
             held.shortest_interval.FromSeconds(round(seconds))
         if progress.settled.ToNanoseconds():
             held.settled.CopyFrom(progress.settled)
-        self._comparisons.describe(held)
+        self._comparisons.add_move_progress(held)
         return held
 
     # ---------------------------------------------------------------------------------------------------------- rounds
 
-    def mine(self) -> list[types.Volume]:
+    def volumes_in_use_here(self) -> list[types.Volume]:
         """The volumes whose primary node is this one, and whose current generation this node has put into use."""
         here = [volume for volume in self.mirror().every(types.Volume) if volume.home.node_id == self.node_id]
-        own = {about.volume_id: about.generation for about in self.store.own()} if here else {}
+        own = {about.volume_id: about.generation for about in self.store.metadata_of_own_volumes()} if here else {}
         return [volume for volume in here if own.get(volume.id, 0) >= volume.home.generation]
 
-    def _track(self, volume: types.Volume) -> ReplicationState:
+    def _state_of(self, volume: types.Volume) -> ReplicationState:
         """Returns the replication state of a volume whose primary node is this one.
 
         If the volume has no state yet, this creates one and wakes the loop, which starts its first round."""
@@ -326,13 +334,13 @@ class PrimaryVolumes:
             self.changed()
         return self._progress[volume.id]
 
-    async def _wait(self, seconds: float) -> None:
+    async def _wait_for_change(self, seconds: float) -> None:
         """Waits until something changes, but at most `seconds`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds if seconds < NEVER else None):
                 await self._changed.wait()
 
-    async def _schedule(self, group: asyncio.TaskGroup) -> None:
+    async def _schedule_rounds(self, group: asyncio.TaskGroup) -> None:
         """Starts each round of replication when it is due, until cancelled."""
         pace = ScanPace(SCHEDULING_RATE)
         while True:
@@ -346,7 +354,7 @@ class PrimaryVolumes:
             for volumes in sets:
                 if any(each.id in self._running for each in volumes):
                     continue
-                if (due := self._due(volumes, now)) > now:
+                if (due := self._next_round_at(volumes, now)) > now:
                     wake_at = min(wake_at, due)
                     continue
                 room -= _is_precopy_for_move(volumes)
@@ -355,16 +363,16 @@ class PrimaryVolumes:
                 task = group.create_task(self._sender.run_round([(each, self._progress[each.id]) for each in volumes]))
                 task.add_done_callback(lambda _: self.changed())
                 self._running |= {each.id: task for each in volumes}
-            await self._wait(wake_at - now)
+            await self._wait_for_change(wake_at - now)
 
     def _group_into_sets(self, now: float) -> Iterable[list[types.Volume]]:
         """Groups the volumes that need replication by copy set, so that each group shares one round.
 
         A volume is copied alone if it has no set, is leaving this node, or has delayed its set for too long. The state
         of volumes that have left this node is dropped."""
-        mine = {each.id: each for each in self.mine() if each.id in self._progress}
+        mine = {each.id: each for each in self.volumes_in_use_here() if each.id in self._progress}
         self._progress = {id_: each for id_, each in self._progress.items() if id_ in mine or id_ in self._running}
-        self._comparisons.follow(mine.values())
+        self._comparisons.update_volumes(mine.values())
         sets: dict[tuple[str, str], list[types.Volume]] = {}
         for volume in mine.values():
             progress = self._progress[volume.id]
@@ -378,10 +386,10 @@ class PrimaryVolumes:
             sets.setdefault(key, []).append(volume)
         return sets.values()
 
-    def _due(self, volumes: Sequence[types.Volume], now: float) -> float:
+    def _next_round_at(self, volumes: Sequence[types.Volume], now: float) -> float:
         """The monotonic time at which the next round for this group of volumes is due."""
-        due = min(self._progress[each.id].due(each) for each in volumes)
-        due = min([due, *(self._comparisons.round_due(each) for each in volumes if not is_leaving(each))])
+        due = min(self._progress[each.id].next_round_at(each) for each in volumes)
+        due = min([due, *(self._comparisons.next_round_due_at(each) for each in volumes if not is_leaving(each))])
         if due <= now and any(is_leaving(each) and self._has_stopping_tasks(each) for each in volumes):
             return now + SHORT_RETRY_DELAY
         return max(due, *(self._progress[each.id].backoff_ends_at(each) for each in volumes))

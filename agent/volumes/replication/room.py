@@ -58,7 +58,7 @@ class RoomReporter:
 
     async def update(self) -> None:
         try:
-            self._measured = await _measure(self.store, self.subjects())
+            self._measured = await _measure_room(self.store, self.subjects())
         except SwarmError, OSError:  # unknown sizes cause no warning
             self._measured = ()
         if _needs_new_report(self._reported, self._measured):
@@ -69,7 +69,7 @@ class RoomReporter:
         description.volume_room.extend(self._measured)
 
 
-async def _measure(store: VolumeStore, subjects: VolumesToMeasure) -> list[VolumeRoom]:
+async def _measure_room(store: VolumeStore, subjects: VolumesToMeasure) -> list[VolumeRoom]:
     """Measures the sizes of the volumes, and the disk space that is available for their copies and backups.
 
     The files of a running backup or transfer are added to the available space, because they go away or become the

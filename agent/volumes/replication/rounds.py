@@ -80,21 +80,21 @@ async def copy_round(
     * `is_unused` says that no container gets the volume during the whole round. A `start` with `left_at` implies that.
     * `scratch` makes a directory for a local capture of the last changes.
     * `baseline` tracks the changed blocks of large files. Pass the same one to each round of a volume."""
-    passes = _Passes(targets)
+    passes = _ParallelPasses(targets)
     round_steps = _RoundSteps(start, source, passes, quiesce, clock, changing, limits, baseline or Baseline())
     try:
         if is_unused or start.HasField("left_at"):
-            await round_steps.send_unused()
-            ahead = frozenset(passes.waiting())
+            await round_steps.send_unused_volume()
+            ahead = frozenset(passes.remaining_targets())
         else:
             if scratch is not None and not changing:
-                await round_steps.follow_large_files()
-            await round_steps.send_ahead(until_exact=scratch is not None and not changing)
-            ahead = frozenset(passes.waiting())
+                await round_steps.track_large_files()
+            await round_steps.send_while_running(until_exact=scratch is not None and not changing)
+            ahead = frozenset(passes.remaining_targets())
             if scratch is not None and not changing:
-                await round_steps.send_captured(scratch)
-            if passes.waiting():
-                await round_steps.send_frozen()
+                await round_steps.send_from_capture(scratch)
+            if passes.remaining_targets():
+                await round_steps.send_while_frozen()
     finally:
         with passes.listing:
             await passes.cancel()
@@ -108,7 +108,7 @@ class _RoundSteps:
 
     start: CopyTransfer.Start
     source: Path
-    passes: _Passes
+    passes: _ParallelPasses
     quiesce: Quiesce
     clock: Clock
     changing: bool
@@ -122,22 +122,22 @@ class _RoundSteps:
     froze: float = 0.0  # seconds
     obstacle: str = ""  # why there was no capture
 
-    async def send_unused(self) -> None:
+    async def send_unused_volume(self) -> None:
         """Sends a volume that nothing uses. Nothing writes meanwhile, so one pass is enough, however long it takes."""
         async with self.quiesce():
             await self._sync_and_list_files()
             self.at = self.clock.wall()
-            await self.passes.send(self._last(), self.source)
+            await self.passes.send(self._start_of_last_pass(), self.source)
 
-    async def follow_large_files(self) -> None:
+    async def track_large_files(self) -> None:
         paths = await largest_files(self.source, self.limits.large_bytes, self.limits.max_followed)
         try:
-            await run_shielded(asyncio.to_thread(self.baseline.follow, self.source, paths))
+            await run_shielded(asyncio.to_thread(self.baseline.track_files, self.source, paths))
         except OSError as error:
             raise InternalError(f"the volume {self.start.volume} cannot be copied: {error}") from error
-        self.passes.base, self.passes.patched = self.baseline.moment, self.baseline.busy()
+        self.passes.base, self.passes.patched = self.baseline.moment, self.baseline.recently_patched_files()
 
-    async def send_ahead(self, *, until_exact: bool = False) -> None:
+    async def send_while_running(self, *, until_exact: bool = False) -> None:
         """Repeats rsync passes while the containers run, until little is left to send.
 
         With `until_exact`, it also stops after a pass in which rsync failed on no file. A partial pass can then send
@@ -155,14 +155,14 @@ class _RoundSteps:
             if (until_exact and is_exact) or self.took <= self.limits.short_pass or self.took > before / 2:
                 break
 
-    async def send_captured(self, scratch: Callable[[], AbstractAsyncContextManager[Path]]) -> None:
+    async def send_from_capture(self, scratch: Callable[[], AbstractAsyncContextManager[Path]]) -> None:
         """Captures the last changes locally during a short freeze, and sends them after the thaw. That completes the
         copies.
 
         If that fails, further passes leave little to send to the remaining targets, and the caller uses
-        `send_frozen`."""
+        `send_while_frozen`."""
         passes = self.passes
-        targets, unsent = passes.waiting(), passes.patched
+        targets, unsent = passes.remaining_targets(), passes.patched
         passes.patched = ()
         is_worthwhile = not passes.missed_files
         if not targets or not (is_worthwhile or unsent):
@@ -177,8 +177,8 @@ class _RoundSteps:
         for id_ in targets:
             if isinstance(passes.problems.get(id_), Conflict):
                 log.info("the volume %s is sent again: %s", self.start.volume, passes.problems.pop(id_))
-        if passes.waiting():
-            await self.send_ahead()
+        if passes.remaining_targets():
+            await self.send_while_running()
 
     async def _capture_and_send(self, directory: Path, unsent: Sequence[bytes]) -> None:
         passes = self.passes
@@ -188,25 +188,27 @@ class _RoundSteps:
             ) as capture:
                 await capture.prepare(unsent)
                 self.at = self.clock.wall()
-                async with self._frozen():
-                    await capture.take()
+                async with self._timed_freeze():
+                    await capture.copy_last_changes()
                 await capture.build(directory / "content")
-            await passes.send(self._last(self.moment), directory / "content", partial=True, patches=patches)
-        passes.done = set(passes.waiting())
+            await passes.send(
+                self._start_of_last_pass(self.moment), directory / "content", partial=True, patches=patches
+            )
+        passes.done = set(passes.remaining_targets())
         if passes.done:
-            self.baseline.advance(self.moment)
+            self.baseline.mark_as_sent(self.moment)
 
-    async def send_frozen(self) -> None:
+    async def send_while_frozen(self) -> None:
         """Sends the last pass, in which rsync reads the files while they are quiesced."""
         passes, limit = self.passes, SYNC_TIMEOUT if self.changing else self.limits.max_frozen
         if self.expected > limit and not self.changing:
             refusal = await freeze_too_long_error(self.source, self.limits, self.expected, self.obstacle)
-            passes.problems.update(dict.fromkeys(passes.waiting(), refusal))
+            passes.problems.update(dict.fromkeys(passes.remaining_targets(), refusal))
             return
         self.at = self.clock.wall()
-        passes.begin(self._last(), self.source, changing=self.changing)
-        await passes.ready()
-        async with self._frozen():
+        passes.begin(self._start_of_last_pass(), self.source, changing=self.changing)
+        await passes.wait_until_ready()
+        async with self._timed_freeze():
             began = self.clock.monotonic()
             try:
                 async with asyncio.timeout(limit):
@@ -215,13 +217,13 @@ class _RoundSteps:
                 raise DeadlineExceeded(
                     f"the files of the volume {self.start.volume} cannot be listed within {limit:g} s"
                 ) from error
-            passes.go()
-            await passes.read(limit, spent=self.clock.monotonic() - began)
-        passes.confirm()
+            passes.start_reading()
+            await passes.wait_until_read(limit, spent=self.clock.monotonic() - began)
+        passes.confirm_files_valid()
         await passes.finish()
 
     @asynccontextmanager
-    async def _frozen(self) -> AsyncIterator[None]:
+    async def _timed_freeze(self) -> AsyncIterator[None]:
         async with self.quiesce():
             began = self.clock.monotonic()
             yield
@@ -234,7 +236,7 @@ class _RoundSteps:
         await write_list(self.source, self.settled, self.passes.listing)
         return synced
 
-    def _last(self, moment: str = "") -> CopyTransfer.Start:
+    def _start_of_last_pass(self, moment: str = "") -> CopyTransfer.Start:
         """Builds the first message of the round's last pass. Its `contents_at` tells the receiver that the copy is then
         complete."""
         last = deepcopy(self.start)
@@ -243,7 +245,7 @@ class _RoundSteps:
         return last
 
 
-class _Passes:
+class _ParallelPasses:
     """Runs each rsync pass to several target nodes at once. A target that fails gets no further passes."""
 
     def __init__(self, targets: Mapping[str, CopyTarget]) -> None:
@@ -258,7 +260,7 @@ class _Passes:
         self._targets = targets
         self._running: dict[str, tuple[asyncio.Task[int], Steps]] = {}
 
-    def waiting(self) -> list[str]:
+    def remaining_targets(self) -> list[str]:
         """The ids of the nodes that get the next pass: they have neither failed nor got a complete copy."""
         return [id_ for id_ in self._targets if id_ not in self.problems and id_ not in self.done]
 
@@ -273,8 +275,8 @@ class _Passes:
     ) -> None:
         """Runs one whole rsync pass to all waiting targets, without pausing for a freeze of the containers."""
         self.begin(start, source, changing=changing, partial=partial, patches=patches)
-        self.go()
-        self.confirm()
+        self.start_reading()
+        self.confirm_files_valid()
         await self.finish()
 
     def begin(
@@ -286,28 +288,28 @@ class _Passes:
         partial: bool = False,
         patches: Patches | None = None,
     ) -> None:
-        for id_ in self.waiting():
+        for id_ in self.remaining_targets():
             steps = Steps(self.listing, partial, patches, self.base, self.patched)
             work = send(self._targets[id_], start, source, steps, changing=changing)
             self._running[id_] = asyncio.create_task(work), steps
 
-    async def ready(self) -> None:
+    async def wait_until_ready(self) -> None:
         """Waits until all targets are ready, or have failed."""
         for _, steps in self._running.values():
             await steps.ready.wait()
 
-    def go(self) -> None:
+    def start_reading(self) -> None:
         """Lets the running passes start to read the files."""
         for _, steps in self._running.values():
             steps.go.set()
 
-    def confirm(self) -> None:
+    def confirm_files_valid(self) -> None:
         """Tells the running passes that the files they read are valid, so that the receivers may keep them as the
         copy."""
         for _, steps in self._running.values():
             steps.valid.set()
 
-    async def read(self, timeout: float, spent: float) -> None:
+    async def wait_until_read(self, timeout: float, spent: float) -> None:
         """Waits until all passes have read the files. Cancels passes that need longer than `timeout` seconds."""
         try:
             async with asyncio.timeout(timeout - spent):

@@ -102,11 +102,11 @@ def sender(
 
     If both are `partial`, the receiver does not delete the files that `source` lacks. It never changes the paths in
     `left_out`."""
-    excluded = (f"--exclude=/{_pattern(os.fsdecode(path))}" for path in left_out)
+    excluded = (f"--exclude=/{_exact_pattern(os.fsdecode(path))}" for path in left_out)
     return _run_rsync(*_WITH_CONNECTION, *_SENDER, _deletion_option(partial), *excluded, f"{source}/", "other:.")
 
 
-def _pattern(path: str) -> str:
+def _exact_pattern(path: str) -> str:
     """The rsync pattern that matches exactly this path. A backslash escapes only in a pattern with a wildcard."""
     return re.sub(r"[*?[\\]", r"\\\g<0>", path) if re.search(r"[*?[]", path) else path
 

@@ -69,9 +69,11 @@ class RoundSender:
             progress.began = began
             if not set_round:  # the rest of its set may wait for this round
                 progress.holds_back_since = min(progress.holds_back_since, began)
-        receivers = {id_ for volume, _ in volumes for id_ in _receivers(volume)}
-        members = {each.spec.name: self._member(each, progress, set_round, receivers) for each, progress in volumes}
-        made = SetRound(set_round, members, self._freeze, self.clock, MAX_HOLD_BACK)
+        receivers = {id_ for volume, _ in volumes for id_ in _receiver_ids(volume)}
+        members = {
+            each.spec.name: self._part_of_round(each, progress, set_round, receivers) for each, progress in volumes
+        }
+        made = SetRound(set_round, members, self._freezer_for, self.clock, MAX_HOLD_BACK)
         await made.run()
         for volume, progress in volumes:
             name, before = volume.spec.name, progress.problem
@@ -79,10 +81,12 @@ class RoundSender:
                 progress.problem, progress.too_early = str(result), False
                 progress.froze = made.froze or progress.froze
             else:
-                self._record(volume, progress, members[name].targets, result)
+                self._record_result(volume, progress, members[name].targets, result)
             # A round that has only waited for other volumes or nodes needs no rest.
             has_worked = (not set_round or name in made.culprits) if isinstance(result, Exception) else result.ahead
-            progress.note_round(self.clock.monotonic() - began if has_worked and not volume.home.next_node_id else 0.0)
+            progress.record_round_duration(
+                self.clock.monotonic() - began if has_worked and not volume.home.next_node_id else 0.0
+            )
             is_behind = progress.problem or self.clock.monotonic() >= began + MAX_HOLD_BACK
             holds_back = name in made.culprits if set_round else is_behind
             progress.holds_back_since = min(progress.holds_back_since, began) if holds_back else NEVER
@@ -92,9 +96,9 @@ class RoundSender:
         self.changed.beat()
         for volume, progress in volumes:
             if not isinstance(result := made.results[volume.spec.name], Exception):
-                await self._compare(volume, progress, members[volume.spec.name].targets, result)
+                await self._recheck_mismatches(volume, progress, members[volume.spec.name].targets, result)
 
-    async def _compare(
+    async def _recheck_mismatches(
         self, volume: types.Volume, progress: ReplicationState, targets: Mapping[str, CopyTarget], made: Round
     ) -> None:
         """Lets the volume's comparisons recheck their mismatches after the round `made`.
@@ -113,10 +117,10 @@ class RoundSender:
                 await self.changed.wait_until(lambda: judging.done() or is_awaited())
                 judging.cancel()
 
-    def _freeze(self, names: Collection[str]) -> Quiesce:
+    def _freezer_for(self, names: Collection[str]) -> Quiesce:
         return lambda: self.freezer.frozen(lambda: sorted({user for name in names for user in self.store.users(name)}))
 
-    def _member(
+    def _part_of_round(
         self, volume: types.Volume, progress: ReplicationState, set_round: str, receivers: set[str]
     ) -> VolumeInSet:
         """Builds the volume's part of a round: its target nodes, and the function that copies it.
@@ -126,20 +130,20 @@ class RoundSender:
         from agent.volumes.replication.transfer import CopyTarget
 
         primary, peers = volume.home, self.mirror().peers
-        paces = {} if is_leaving(volume) else {primary.next_node_id: partial(self._pace, volume, progress)}
+        paces = {} if is_leaving(volume) else {primary.next_node_id: partial(self._throttle_move, volume, progress)}
         targets = {
             id_: CopyTarget(
                 _describe_receiver(self.host_name(), peers[id_]),
                 partial(self.connect, peers[id_]),
                 paces.get(id_),
-                why_not_wait=partial(self._why_not_wait, volume, peers[id_], receivers - {id_}),
+                why_not_wait=partial(self._reason_to_abort, volume, peers[id_], receivers - {id_}),
             )
-            for id_ in _receivers(volume)
+            for id_ in _receiver_ids(volume)
             if id_ in peers
         }
-        return VolumeInSet(partial(self._round, volume, progress, targets, set_round), targets)
+        return VolumeInSet(partial(self._copy_volume, volume, progress, targets, set_round), targets)
 
-    async def _why_not_wait(self, volume: types.Volume, peer: dispatcher.NodePeer, others: Collection[str]) -> str:
+    async def _reason_to_abort(self, volume: types.Volume, peer: dispatcher.NodePeer, others: Collection[str]) -> str:
         """Returns why a stalled transfer to `peer` should be aborted, or an empty string if it should keep waiting.
 
         It is aborted only if the peer does not answer, and one of these holds:
@@ -151,13 +155,13 @@ class RoundSender:
         is_move_over = is_leaving(volume) and current.home.leaving_since != volume.home.leaving_since
         if is_move_over or peer.node_id not in copy_target_ids(current):
             return "" if await self.answers(peer) else "does not answer"
-        for other in [peers[id_] for id_ in {*others, *_receivers(current)} - {peer.node_id} if id_ in peers]:
+        for other in [peers[id_] for id_ in {*others, *_receiver_ids(current)} - {peer.node_id} if id_ in peers]:
             # If the gap is in this node's own link, the other one is silent before or afterwards too.
             if await self.answers(other):
                 return "does not answer" if not await self.answers(peer) and await self.answers(other) else ""
         return ""
 
-    async def _round(
+    async def _copy_volume(
         self,
         volume: types.Volume,
         progress: ReplicationState,
@@ -174,25 +178,29 @@ class RoundSender:
         progress.moved = 0
         if is_leaving(volume):
             # The managers may end the move before this round returns, and that drops its comparison.
-            is_compared = self.comparisons.is_compared(volume)
-            async with self.store.unused(name) as source:
+            is_compared = self.comparisons.is_destination_verified(volume)
+            async with self.store.lock_unused(name) as source:
                 start = await self._next_copy_metadata(volume)
                 start.left_at.CopyFrom(primary.leaving_since)
                 made = await copy_round(start, source, targets, nullcontext, self.clock)
                 if is_compared and not made.problems:
-                    await asyncio.to_thread(self.store.history.note_compared, name, start.version)
+                    await asyncio.to_thread(self.store.history.mark_as_compared, name, start.version)
                 return made
         progress.size = (await self.store.size(name) or 0) if primary.next_node_id else 0
         is_brief = 0 < progress.size <= SMALL_VOLUME and not (set_round or volume.copies or primary.rate)
         if is_brief and not await asyncio.to_thread(self.store.users, name):
-            async with self.store.unused(name) as source:
+            async with self.store.lock_unused(name) as source:
                 start = await self._next_copy_metadata(volume)
                 return await copy_round(start, source, targets, nullcontext, self.clock, is_unused=True)
         start = await self._next_copy_metadata(volume)
         start.set_round = set_round
         baseline = progress.baselines.get(primary.generation) or Baseline()
         progress.baselines = {} if commands.before else {primary.generation: baseline}
-        quiesce = (lambda: self.freezer.prepared(self.store.users(name), commands)) if commands.before else freeze
+        quiesce = (
+            (lambda: self.freezer.between_copy_commands(self.store.users(name), commands))
+            if commands.before
+            else freeze
+        )
         return await copy_round(
             start,
             self.store.path(name),
@@ -204,13 +212,17 @@ class RoundSender:
             baseline=baseline,
         )
 
-    def _record(self, volume: types.Volume, progress: ReplicationState, targets: Collection[str], made: Round) -> None:
+    def _record_result(
+        self, volume: types.Volume, progress: ReplicationState, targets: Collection[str], made: Round
+    ) -> None:
         """Stores the result of the round `made` in the volume's replication state, `progress`."""
         name, primary = volume.spec.name, volume.home
         progress.reached = frozenset(targets) - frozenset(made.problems)
         problem = "; ".join(str(problem) for problem in made.problems.values())
         if problem != progress.problem and any(isinstance(each, Conflict) for each in made.problems.values()):
-            self.store.history.fork(name)  # or further rounds would carry the position past that of the better copy
+            self.store.history.start_new_branch(
+                name
+            )  # or further rounds would carry the position past that of the better copy
         is_unknown_there = bool(problem) and all(isinstance(each, PermissionDenied) for each in made.problems.values())
         progress.too_early = is_unknown_there and not (progress.too_early or progress.problem)
         progress.problem = "" if progress.too_early else problem
@@ -230,7 +242,7 @@ class RoundSender:
         label.generation = volume.home.generation
         return label
 
-    async def _pace(self, volume: types.Volume, progress: ReplicationState, size: int) -> None:
+    async def _throttle_move(self, volume: types.Volume, progress: ReplicationState, size: int) -> None:
         """Counts the bytes of a move and limits their rate. Raises FailedPrecondition if the move was cancelled."""
         current = self.mirror().find(types.Volume, volume.id)
         if current is None or volume.home.next_node_id not in copy_target_ids(current):
@@ -240,7 +252,7 @@ class RoundSender:
             await asyncio.sleep(size / current.home.rate)
 
 
-def _receivers(volume: types.Volume) -> Sequence[str]:
+def _receiver_ids(volume: types.Volume) -> Sequence[str]:
     """The ids of the nodes that get the volume's next round.
 
     In the last step of a move, that is only the destination, so that the stopped tasks do not wait for other copies."""

@@ -58,7 +58,10 @@ class NodeCopiesService(NodeCopiesServicer):
     async def Complete(self, request: CompleteCopiesRequest, context: Any) -> CompleteCopiesResponse:
         for name in request.volumes:
             check_sender(
-                self.volumes(), self.copies.waiting(name, request.set_round), current_peer().name, self.node_id
+                self.volumes(),
+                self.copies.copy_waiting_for_set(name, request.set_round),
+                current_peer().name,
+                self.node_id,
             )
         try:
             await run_shielded(self.copies.complete_together(request))

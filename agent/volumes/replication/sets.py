@@ -63,13 +63,16 @@ class SetRound:
         """Copies all volumes of the set. Afterwards each member has a result."""
         if not self.id:
             (name,) = self.members
-            await self._copy(name, partial(self._timed_freeze, {name}))
+            await self._copy_volume(name, partial(self._timed_freeze, {name}))
             return
-        tasks = {name: asyncio.create_task(self._copy(name, partial(self._in_freeze, name))) for name in self.members}
+        tasks = {
+            name: asyncio.create_task(self._copy_volume(name, partial(self._join_shared_freeze, name)))
+            for name in self.members
+        }
         for task in tasks.values():
             task.add_done_callback(lambda _: self._changed.beat())
         try:
-            await self._freeze_once(tasks)
+            await self._freeze_when_all_are_ready(tasks)
             await asyncio.gather(*tasks.values())
         except (SwarmError, OSError) as error:
             await cancel_and_wait(*tasks.values())
@@ -80,7 +83,7 @@ class SetRound:
         nodes = {id_: target for member in self.members.values() for id_, target in member.targets.items()}
         # A failover takes the newest copy of each volume. So no node with a part of the set may be ahead of one with more.
         for node_id in sorted(nodes, key=lambda id_: -len(self._volumes_sent_to(id_))):
-            await self._complete(node_id, nodes[node_id])
+            await self._complete_copies_on(node_id, nodes[node_id])
 
     @asynccontextmanager
     async def _timed_freeze(self, names: set[str]) -> AsyncIterator[None]:
@@ -91,14 +94,14 @@ class SetRound:
             finally:
                 self.froze += self.clock.monotonic() - began
 
-    async def _copy(self, name: str, freeze: Quiesce) -> None:
+    async def _copy_volume(self, name: str, freeze: Quiesce) -> None:
         try:
             self.results[name] = await self.members[name].copy(freeze)
         except (SwarmError, OSError) as error:
             self.results[name] = error
 
     @asynccontextmanager
-    async def _in_freeze(self, name: str) -> AsyncIterator[None]:
+    async def _join_shared_freeze(self, name: str) -> AsyncIterator[None]:
         if name in self._ready:
             raise Unavailable(f"the volume {name} needed a second freeze, which would show another moment")
         self._ready.add(name)
@@ -111,7 +114,7 @@ class SetRound:
             self._changed.beat()
         await self._thawed.wait()  # the freeze fails at its end if a container has started
 
-    async def _freeze_once(self, tasks: Mapping[str, asyncio.Task[None]]) -> None:
+    async def _freeze_when_all_are_ready(self, tasks: Mapping[str, asyncio.Task[None]]) -> None:
         def late() -> set[str]:
             return {name for name, task in tasks.items() if name not in self._ready and not task.done()}
 
@@ -129,7 +132,7 @@ class SetRound:
     def _volumes_sent_to(self, node_id: str) -> list[str]:
         return [name for name, member in self.members.items() if node_id in member.targets]
 
-    async def _complete(self, node_id: str, target: CopyTarget) -> None:
+    async def _complete_copies_on(self, node_id: str, target: CopyTarget) -> None:
         names = self._volumes_sent_to(node_id)
         arrived = {
             name: made

@@ -25,7 +25,7 @@ class ReplacedSizes:
         self._store = store
         self._sizes: dict[_Key, int] = {}
 
-    def fill_in(self, used: Sequence[UsedVolume], contents: Sequence[Contents]) -> list[_Key]:
+    def fill_in_known_sizes(self, used: Sequence[UsedVolume], contents: Sequence[Contents]) -> list[_Key]:
         """Writes the known sizes into `used`. Returns the keys of the volumes that `measure` must still count."""
         left = {each.name for each in contents if is_left_behind(each)}
         replaced = {

@@ -38,7 +38,9 @@ async def snapshots(
 
     async with AsyncExitStack() as stack:
         paths = {name: await stack.enter_async_context(store.scratch()) / CONTENT for name in names}
-        await capture_together({store.local(name): path for name, path in paths.items()}, partial(frozen, users), clock)
+        await capture_together(
+            {store.local_directory(name): path for name, path in paths.items()}, partial(frozen, users), clock
+        )
         yield paths
 
 
@@ -49,7 +51,9 @@ async def next_copy_metadata(store: VolumeStore, name: str, freezer: Freezer) ->
     in_use = False
     for user in await asyncio.to_thread(store.users, name):
         state = await freezer.runtime.state(user)
-        in_use |= store.has_provided(user) or (state is not None and state.phase is not ContainerPhase.EXITED)
+        in_use |= store.has_provided_volumes_to(user) or (
+            state is not None and state.phase is not ContainerPhase.EXITED
+        )
     label = await asyncio.to_thread(store.history.version_for_copy, name, in_use=in_use)
     store.swarm.changed()
     return label

@@ -50,7 +50,7 @@ class ReplicationState:
     # `leaving_since` of the last round, after which nothing uses the volume.
     settled: Timestamp = field(default_factory=Timestamp)
 
-    def due(self, volume: types.Volume) -> float:
+    def next_round_at(self, volume: types.Volume) -> float:
         """The monotonic time at which the volume's next round of replication is due. NEVER if it needs none, -NEVER if
         it is due now."""
         targets = frozenset(copy_target_ids(volume))
@@ -76,7 +76,7 @@ class ReplicationState:
         backoffs = () if volume.home.next_node_id else (FREEZE_BACKOFF_FACTOR * self.froze, *self.cycles[-1:])
         return self.began + max([RETRY_DELAY, *backoffs])
 
-    def note_round(self, seconds: float) -> None:
+    def record_round_duration(self, seconds: float) -> None:
         cycle = seconds + min(seconds, MAX_REST) if seconds > EXPENSIVE_ROUND else 0.0
         self.cycles = [*self.cycles, cycle][-JUDGED_ROUNDS:]
 

@@ -3,7 +3,7 @@ agents.
 
 The call's connection has long timeouts (`patient`), so a pass continues after a short network outage. A dead node must
 not block other work for that long. So the sender aborts a stalled pass if `CopyTarget.why_not_wait` gives a reason. The
-receiver aborts it if something else needs the copy (`CopyStore.hold`).
+receiver aborts it if something else needs the copy (`CopyStore.locked`).
 """
 
 import asyncio
@@ -98,13 +98,13 @@ async def send(
             _watch_call(NodeCopiesStub(channel).Receive(), target) as call,
         ):
             try:
-                response = await _begin(call, start, target.name)
+                response = await _begin_pass(call, start, target.name)
                 steps.left_out = steps.patched if steps.base and response.patch_base == steps.base else ()
                 steps.comparison = response.comparison
                 steps.ready.set()
                 await steps.go.wait()
                 async with call.stall_deadline(target.stall_timeout):
-                    return await _send(call, start, source, target, steps, changing=changing)
+                    return await _run_sending_rsync(call, start, source, target, steps, changing=changing)
             except TimeoutError as error:
                 raise DeadlineExceeded(
                     f"the copy to {target.name} made no progress for {target.stall_timeout:g} s; check the disks of both nodes"
@@ -136,14 +136,14 @@ class _WatchedCall:
 
     async def read(self) -> Any:
         response = await self._call.read()
-        self._extend()
+        self._extend_deadline()
         return response
 
     async def write(self, message: CopyTransfer) -> None:
         await self._call.write(message)
-        self._extend()
+        self._extend_deadline()
 
-    def _extend(self) -> None:
+    def _extend_deadline(self) -> None:
         self.messages += 1
         if self._deadline is not None and not self._deadline.expired():
             self._deadline.reschedule(asyncio.get_running_loop().time() + self._timeout)
@@ -178,7 +178,7 @@ async def _watch_call(call: Any, target: CopyTarget) -> AsyncIterator[_WatchedCa
         call.cancel()
 
 
-async def _begin(call: _WatchedCall, start: CopyTransfer.Start, peer: str) -> CopyTransfer:
+async def _begin_pass(call: _WatchedCall, start: CopyTransfer.Start, peer: str) -> CopyTransfer:
     """Sends the message that starts a pass, and returns the peer's first response."""
     try:
         async with asyncio.timeout(START_TIMEOUT):
@@ -188,10 +188,10 @@ async def _begin(call: _WatchedCall, start: CopyTransfer.Start, peer: str) -> Co
     except TimeoutError as error:
         raise Unavailable(f"{peer} did not begin to take a copy within {START_TIMEOUT:g} s") from error
     except grpc.aio.AioRpcError as error:
-        raise _peers_error(error, peer) from error
+        raise _error_of_peer(error, peer) from error
 
 
-def _peers_error(error: grpc.aio.AioRpcError, peer: str) -> SwarmError:
+def _error_of_peer(error: grpc.aio.AioRpcError, peer: str) -> SwarmError:
     """Converts the peer's gRPC error, and adds the peer's name if the error concerns its programs or files.
 
     Users read the error in the status of this node, and must see which node it is about."""
@@ -201,12 +201,12 @@ def _peers_error(error: grpc.aio.AioRpcError, peer: str) -> SwarmError:
     return found
 
 
-async def _send(
+async def _run_sending_rsync(
     call: _WatchedCall, start: CopyTransfer.Start, source: Path, target: CopyTarget, steps: Steps, *, changing: bool
 ) -> int:
     async with rsync.sender(source, partial=steps.partial, left_out=steps.left_out) as end:
         responses = asyncio.create_task(_forward_responses(call, end, target.name))
-        sending = asyncio.create_task(_forward(end, call, steps, target.pace if changing else None))
+        sending = asyncio.create_task(_forward_to_peer(end, call, steps, target.pace if changing else None))
         try:
             await asyncio.wait([responses, sending], return_when=asyncio.FIRST_COMPLETED)
             if responses.done() or (size := await sending) is None:
@@ -248,7 +248,7 @@ def _accepted_exit_codes(start: CopyTransfer.Start) -> tuple[int, ...]:
     return (rsync.FILES_VANISHED,) if start.HasField("contents_at") else (rsync.FILES_VANISHED, rsync.FILES_FAILED)
 
 
-async def _forward(
+async def _forward_to_peer(
     end: rsync.RsyncProcess, call: _WatchedCall, steps: Steps, pace: Callable[[int], Awaitable[None]] | None
 ) -> int | None:
     """Sends the file list, the patches and then rsync's output. Returns the bytes sent, or None if the call is
@@ -298,7 +298,7 @@ async def _forward_responses(call: _WatchedCall, end: rsync.RsyncProcess, peer: 
             else:
                 await end.write(response.data)
     except grpc.aio.AioRpcError as error:
-        raise _peers_error(error, peer) from error
+        raise _error_of_peer(error, peer) from error
     finally:
         end.close()
 
@@ -309,22 +309,22 @@ async def receive(
     """Receives one rsync pass from another node's `send`, and yields the responses. Raises SwarmError.
 
     If it is the last pass of a round and succeeds, the new copy replaces this node's previous one."""
-    async with copies.hold(start.volume, interrupt_after=0, is_pass=True):
+    async with copies.locked(start.volume, interrupt_after=0, is_pass=True):
         try:
-            target = await copies.begin(start)
+            target = await copies.begin_pass(start)
             # The search takes long, and the sender may freeze containers when it gets the response. So search now,
             # except in the first pass of a round, which freezes nothing and gets the old copy's files only below.
             is_first_pass = False
             with contextlib.suppress(OSError):  # rsync reports an unreadable directory
                 is_first_pass = is_empty(target)
             huge = not is_first_pass and await rsync.has_huge_file(target)
-            spares = copies.spares(start.volume)
-            comparison = copies.comparison(start.volume)
+            spares = copies.spare_files(start.volume)
+            comparison = copies.comparison_record(start.volume)
             yield CopyTransfer(start=start, patch_base=spares.moment, comparison=comparison)
-            listing = _Listing(requests)
+            listing = _ListAndPatchReader(requests)
             receiving = contextlib.AsyncExitStack()
             try:
-                await copies.compare(start.volume, listing.chunks())
+                await copies.receive_file_list(start.volume, listing.chunks())
                 if is_first_pass:
                     huge = await rsync.has_huge_file(target)
                 async with contextlib.aclosing(apply_patches(copies, start.volume, target, listing.patches())) as signs:
@@ -338,7 +338,7 @@ async def receive(
             async with receiving, contextlib.aclosing(_relay_to_rsync(copies, start, requests, end)) as responses:
                 async for response in responses:
                     yield response
-            await copies.finish(start, partial=listing.partial)
+            await copies.finish_pass(start, partial=listing.partial)
             if listing.partial:
                 spares.moment = start.moment
         except ResourceExhausted:
@@ -350,8 +350,8 @@ async def _relay_to_rsync(
     copies: CopyStore, start: CopyTransfer.Start, requests: AsyncIterator[CopyTransfer], end: rsync.RsyncProcess
 ) -> AsyncGenerator[CopyTransfer]:
     """Connects the receiving rsync with the sender, until both ends have succeeded."""
-    feed = _Feed(end, partial(copies.free_space, start.volume))
-    feeding, watching = asyncio.create_task(feed.run(requests)), asyncio.create_task(feed.watch())
+    feed = _RsyncFeeder(end, partial(copies.writable_bytes, start.volume))
+    feeding, watching = asyncio.create_task(feed.run(requests)), asyncio.create_task(feed.watch_free_space())
     try:
         while data := await end.read():
             yield CopyTransfer(data=data)
@@ -383,7 +383,7 @@ async def _discard_requests(requests: AsyncIterator[CopyTransfer]) -> None:
         pass
 
 
-class _Listing:
+class _ListAndPatchReader:
     """Reads the sender's file list, and then its patches, from the stream of requests."""
 
     def __init__(self, requests: AsyncIterator[CopyTransfer]) -> None:
@@ -406,7 +406,7 @@ class _Listing:
             yield request.patch
 
 
-class _Feed:
+class _RsyncFeeder:
     """Passes the sender's bytes on to the receiving rsync. It kills rsync before that uses the space that is reserved
     on the disk."""
 
@@ -422,33 +422,33 @@ class _Feed:
                 if request.end:
                     self._end.close()
                     return True
-                await self._check()
+                await self._check_free_space()
                 try:
                     await self._end.write(_decompress_message(request))
                 except InvalidArgument as error:
-                    self._fail(error)
+                    self._kill_rsync(error)
         except BaseException:
             self._end.kill()
             raise
         self._end.kill()  # after an EOF, rsync would delete the file that it was writing
         return False
 
-    async def watch(self) -> None:
+    async def watch_free_space(self) -> None:
         """Checks the free space regularly. rsync also writes without new bytes, when it builds a file from the old one."""
         shortest, longest = SPACE_CHECK_INTERVALS
         while self.problem is None:
-            room = await self._check()
+            room = await self._check_free_space()
             await asyncio.sleep(min(max(room / FASTEST_DISK, shortest), longest))
 
-    async def _check(self) -> float:
+    async def _check_free_space(self) -> float:
         """Returns how many bytes rsync may write."""
         async with self._checking:
             try:
                 return await self._free_space()
             except ResourceExhausted as error:
-                self._fail(error)
+                self._kill_rsync(error)
                 return 0
 
-    def _fail(self, problem: SwarmError) -> None:
+    def _kill_rsync(self, problem: SwarmError) -> None:
         self.problem = problem
         self._end.kill()

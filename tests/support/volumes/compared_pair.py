@@ -81,7 +81,7 @@ class Agent:
         await self.start()
 
     def held(self) -> types.HeldVolume:
-        return next(iter(self.primaries.held()), types.HeldVolume())
+        return next(iter(self.primaries.volume_reports()), types.HeldVolume())
 
     def set_aside(self) -> list[Path]:
         return sorted(each for each in self.store.path("data").parent.iterdir() if is_superseded_volume(each.name))
@@ -109,7 +109,7 @@ class Pair:
         await self.n2.start()
         await self.n1.start()
         try:
-            await until(lambda: self.n2.store.copies.complete("data"))
+            await until(lambda: self.n2.store.copies.metadata("data"))
             yield self
         finally:
             await self.n1.stop()
@@ -123,7 +123,7 @@ class Pair:
 
     @property
     def copy(self) -> Path:
-        return self.n2.store.copies.content("data")
+        return self.n2.store.copies.complete_directory("data")
 
     @property
     def result(self) -> types.CopyComparison:
@@ -135,7 +135,7 @@ class Pair:
 
     async def round(self) -> None:
         assert not (self.n1.running.done() or self.n2.running.done())
-        await until(self.n1.primaries.mine)
+        await until(self.n1.primaries.volumes_in_use_here)
         self.n1.primaries.changed()
         await asyncio.sleep(0)
         await self.n1.primaries.catch_up("data")
@@ -170,7 +170,7 @@ class Pair:
         primary.CopyFrom(types.VolumeHome(node_id=node_id, generation=primary.generation + 1))
         del self.volume.copies[:]
         self.changed()
-        await until(new.primaries.mine)
+        await until(new.primaries.volumes_in_use_here)
 
 
 def rot(path: Path, offset: int = 0) -> None:

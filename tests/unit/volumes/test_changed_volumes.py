@@ -99,5 +99,5 @@ def test_a_snapshot_has_the_labels_of_its_volume(swarm: Swarm, tmp_path: Path) -
     only_its_own = {FRESH_LABEL: "true", "com.docker.compose.volume": "data"}
     swarm.api.run(node.create(VolumeSpec(name="data", labels=SHOP | only_its_own)))
     (tmp_path / "files").mkdir()
-    node.keep(name, tmp_path / "files", {"kind": "snapshot"})
+    node.keep_as_volume(name, tmp_path / "files", {"kind": "snapshot"})
     assert node.labels(name) == SHOP | {"kind": "snapshot"}

@@ -24,7 +24,7 @@ def lose_the_disk(swarm: Swarm) -> Path:
     volumes = swarm.make("w1", "data").parent
     away = volumes.rename(volumes.with_name("away"))
     node = swarm.api.call("GetNode", control.GetRequest(reference="w1")).node
-    node.description.missing_volumes.extend(swarm.nodes["w1"].missing())
+    node.description.missing_volumes.extend(swarm.nodes["w1"].lost_volumes())
     assert node.description.missing_volumes == ["data"]
     swarm.api.run(swarm.api.api.transactions.commit([Update(node)]))
     return away
@@ -36,7 +36,7 @@ def test_no_container_gets_an_empty_volume_until_the_files_are_back(swarm: Swarm
     with pytest.raises(FailedPrecondition, match="data is missing on this node"):
         swarm.make("w1", "data", container)
     shutil.copytree(away, away.with_name("volumes"), dirs_exist_ok=True)
-    assert not swarm.nodes["w1"].missing()
+    assert not swarm.nodes["w1"].lost_volumes()
     swarm.make("w1", "data", container)
 
 
@@ -59,7 +59,7 @@ def test_the_agent_names_a_command_that_can_be_pasted(swarm: Swarm, node: str, c
 def test_a_missing_volume_starts_empty_after_it_was_removed(swarm: Swarm, words: str) -> None:
     lose_the_disk(swarm)
     assert swarm.run("volume", *words.split()).code == 0
-    assert not swarm.nodes["w1"].missing()
+    assert not swarm.nodes["w1"].lost_volumes()
     assert swarm.make("w1", "data").is_dir()
 
 
@@ -78,13 +78,13 @@ def test_removed_volumes_caches_and_unused_volumes_are_not_reported_missing(swar
     swarm.api.run(node.provide("t1", types.VolumeSpec(name="cache", labels={FRESH_LABEL: "true"}), None))
     swarm.api.run(node.provide("t1", types.VolumeSpec(name="anonymous.t1.0"), None))
     shutil.rmtree(swarm.make("w1", "by-hand", STANDALONE).parent)
-    assert not node.missing()
+    assert not node.lost_volumes()
 
 
 def test_a_missing_volume_that_has_become_a_cache_starts_empty(swarm: Swarm) -> None:
     lose_the_disk(swarm)
     swarm.api.run(swarm.nodes["w1"].provide("t1", types.VolumeSpec(name="data", labels={FRESH_LABEL: "true"}), None))
-    assert not swarm.nodes["w1"].missing()
+    assert not swarm.nodes["w1"].lost_volumes()
 
 
 def test_service_ps_shows_a_long_reason_whole() -> None:

@@ -29,7 +29,7 @@ def declare(swarm: Swarm, *copies: str, next_node_id: str = "") -> Path:
 
 def leave_copy(swarm: Swarm, generation: int | None = 2) -> Path:
     """Gives w1 a copy of `data`; without a generation, only a part of one. Returns its file."""
-    content = swarm.nodes["w1"].copies.content("data")
+    content = swarm.nodes["w1"].copies.complete_directory("data")
     content.mkdir(parents=True)
     (content / "rows").write_bytes(bytes(1_000_000))
     if generation is not None:

@@ -371,7 +371,9 @@ def test_a_down_node_is_not_asked(swarm: Swarm) -> None:
     assert 'node "w1" does not answer: it is down' in swarm.run("volume", "ls").errors
 
 
-@pytest.mark.parametrize("step", [(VolumeStore, "keep"), (VolumeStore, "_touch"), (VersionHistory, "restored")])
+@pytest.mark.parametrize(
+    "step", [(VolumeStore, "keep_as_volume"), (VolumeStore, "_record_time_of_use"), (VersionHistory, "record_restore")]
+)
 def test_a_restore_on_a_full_disk_loses_no_files(swarm: Swarm, step: tuple[type, str]) -> None:
     path = swarm.make("w1", "data")
     archive = swarm.run("volume", "backup", "data").output
@@ -437,7 +439,7 @@ def test_a_node_says_whether_a_subpath_has_files(swarm: Swarm) -> None:
 
 def test_the_list_shows_a_lost_primary_a_leftover_and_the_true_age_of_a_copy(swarm: Swarm) -> None:
     swarm.make("m1", "data")
-    content = swarm.nodes["w1"].copies.content("data")
+    content = swarm.nodes["w1"].copies.complete_directory("data")
     content.mkdir(parents=True)
     write_about(content.with_name("about"), About(volume="data", volume_id="v", contents_at=timestamp(86400)))
     lost = types.Node(id="w2", number=3, spec=types.NodeSpec(name="w2"))
@@ -565,13 +567,13 @@ def test_a_restore_is_refused_before_it_stops_a_service(swarm: Swarm, obstacle: 
 
 def test_a_node_knows_a_volume_until_all_its_traces_are_removed(swarm: Swarm) -> None:
     store = swarm.nodes["w1"]
-    assert not store.knows("data")
+    assert not store.has_trace_of("data")
     path = swarm.make("w1", "data")
-    assert store.knows("data")
+    assert store.has_trace_of("data")
     path.rmdir()  # its files are lost
-    assert store.knows("data")
+    assert store.has_trace_of("data")
     assert swarm.run("volume", "rm", "data").code == 0
-    assert not store.knows("data")
+    assert not store.has_trace_of("data")
 
 
 def test_one_round_of_calls_lists_more_volumes_than_fit_an_ordinary_page(

@@ -41,7 +41,7 @@ class Leftover:
         """Compares the files, and yields after each batch of pieces so that the caller can pause. Raises SwarmError and
         OSError."""
         walk = Walk(self.old, self._position or Piece())
-        while batch := await in_own_thread(walk.take, READ_TIMEOUT):
+        while batch := await in_own_thread(walk.next_batch, READ_TIMEOUT):
             differing = await in_own_thread(lambda: self._first_differing_piece(batch), READ_TIMEOUT)
             if differing is not None:
                 path = os.fsdecode(differing.path)

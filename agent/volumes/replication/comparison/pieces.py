@@ -51,14 +51,14 @@ class Walk:
         self._root, self._start, self._skipped = root, start, skipped
         self._pieces = self._pieces_below(b"")
 
-    def take(self) -> list[Piece]:
+    def next_batch(self) -> list[Piece]:
         """Returns the next batch of pieces, which is empty at the end. After an error, the walk must not be used
         again."""
         with Tree(str(self._root)) as self._tree:
             return list(islice(self._pieces, BATCH))
 
     def _pieces_below(self, root: bytes) -> Iterator[Piece]:
-        waiting = [(root, self._names(root))]
+        waiting = [(root, self._remaining_names(root))]
         while waiting:
             parent, names = waiting[-1]
             if not names:
@@ -66,7 +66,7 @@ class Walk:
             elif (status := self._status(path := join(parent, names.pop()))) is None:
                 continue
             elif stat.S_ISDIR(status.st_mode):
-                waiting.append((path, self._names(path)))
+                waiting.append((path, self._remaining_names(path)))
             elif stat.S_ISREG(status.st_mode):
                 first = self._start.offset if path == self._start.path else 0
                 for offset in range(first, status.st_size + 1, PIECE_BYTES):  # an empty piece shows where a file ends
@@ -74,7 +74,7 @@ class Walk:
                         break
                     yield Piece(path, offset)
 
-    def _names(self, directory: bytes) -> list[bytes]:
+    def _remaining_names(self, directory: bytes) -> list[bytes]:
         """The directory's names from the walk's start on, in reverse order."""
         above = join(directory, b"")
         first = self._start.path.removeprefix(above).split(b"/")[0] if self._start.path.startswith(above) else b""
@@ -96,11 +96,11 @@ def read(root: Path, pieces: Iterable[Piece], *, cached: bool = False) -> list[R
     found: list[Reading] = []
     with Tree(str(root)) as tree:
         for path, of_file in groupby(pieces, attrgetter("path")):
-            found += _read_file(tree, path, [piece.offset for piece in of_file], cached=cached)
+            found += _read_pieces_of_file(tree, path, [piece.offset for piece in of_file], cached=cached)
     return found
 
 
-def _read_file(tree: Tree, path: bytes, offsets: Sequence[int], *, cached: bool) -> list[Reading]:
+def _read_pieces_of_file(tree: Tree, path: bytes, offsets: Sequence[int], *, cached: bool) -> list[Reading]:
     parent, name = split(path)
     with ExitStack() as stack:
         handle = None
@@ -120,11 +120,11 @@ def _checksums(handle: int, offsets: Sequence[int], *, cached: bool) -> dict[int
     """Maps each offset to the checksum and the size of its piece."""
     if not cached:
         with files.ignoring(errno.EINVAL):  # some file systems have no direct reads
-            return _checksums_with(os.O_DIRECT, handle, offsets)
-    return _checksums_with(0, handle, offsets)
+            return _checksums_with_open_flags(os.O_DIRECT, handle, offsets)
+    return _checksums_with_open_flags(0, handle, offsets)
 
 
-def _checksums_with(flags: int, handle: int, offsets: Sequence[int]) -> dict[int, tuple[bytes, int]]:
+def _checksums_with_open_flags(flags: int, handle: int, offsets: Sequence[int]) -> dict[int, tuple[bytes, int]]:
     found = {}
     with files.opened(files.path_of(handle), os.O_RDONLY | flags) as file:
         for start, data in files.read(file, union((offset, offset + PIECE_BYTES) for offset in offsets)):

@@ -56,7 +56,7 @@ class ComparedCopies:
         if len(pieces) > MAX_PIECES or any(piece.offset % PIECE_BYTES or piece.offset >> 62 for piece in pieces):
             raise InvalidArgument(f"ask for at most {MAX_PIECES} pieces, each at a multiple of {PIECE_BYTES} bytes")
         async with self._reading:
-            tree = self._trees(request.volume)[0]
+            tree = self._require_file_trees(request.volume)[0]
             try:
                 found = await in_own_thread(lambda: read(tree, pieces), READ_TIMEOUT)
             except (OSError, RuntimeError) as error:  # the latter if the host has no thread left
@@ -72,17 +72,17 @@ class ComparedCopies:
         result.example, result.unreadable = result.example[:MAX_SHOWN], result.unreadable[:MAX_SHOWN]
         try:
             if request.drop_spares or request.set_aside or request.send_again:
-                async with copies.hold(name):
-                    await self._prepare(request)
+                async with copies.locked(name):
+                    await self._prepare_repairs(request)
             await asyncio.to_thread(copies.store_comparison, name, record)
         except OSError as error:
             raise disk_error(error, copies.directory(name)) from error
-        return copies.comparison(name)
+        return copies.comparison_record(name)
 
-    async def _prepare(self, request: UpdateComparisonRequest) -> None:
-        name, trees, result = request.volume, self._trees(request.volume), request.record.result
+    async def _prepare_repairs(self, request: UpdateComparisonRequest) -> None:
+        name, trees, result = request.volume, self._require_file_trees(request.volume), request.record.result
         if request.set_aside:
-            kept = await asyncio.to_thread(self.store.differing_files, name)
+            kept = await asyncio.to_thread(self.store.volumes_with_differing_files, name)
             sizes = [await self.store.size(each) or 0 for each in kept]
             room = MAX_KEPT_BYTES - sum(sizes) if len(kept) < MAX_KEPT else -1
             async with self.store.scratch() as directory:
@@ -93,19 +93,21 @@ class ComparedCopies:
                 if exists(content):
                     await durable.sync_file_system(content)
                     aside = superseded_name(self.store, name, self.clock.wall())
-                    await self.store.change(self.store.keep, aside, content, {DIFFERING_LABEL: "true"})
+                    await self.store.change_on_disk(
+                        self.store.keep_as_volume, aside, content, {DIFFERING_LABEL: "true"}
+                    )
                     log.warning(
                         "the copy of the volume %s differed; its versions of those files are in %s", name, aside
                     )
         if request.drop_spares:
             await self.store.copies.drop_spares(name)
         if request.send_again:
-            self.store.copies.spares(name).moment = ""  # or rsync would leave the large files to patches
+            self.store.copies.spare_files(name).moment = ""  # or rsync would leave the large files to patches
             for tree in trees:
-                await asyncio.to_thread(_shift_times, tree, request.send_again)
+                await asyncio.to_thread(_shift_mtimes, tree, request.send_again)
 
-    def _trees(self, volume: str) -> list[Path]:
-        if trees := self.store.copies.trees(volume):
+    def _require_file_trees(self, volume: str) -> list[Path]:
+        if trees := self.store.copies.file_trees(volume):
             return trees
         raise Unavailable(f"this node has no copy of the volume {volume} yet")
 
@@ -125,7 +127,7 @@ def _link_files_that_fit(source: Path, paths: Sequence[bytes], target: Path, roo
             parent, name = split(path)
             with suppress(OSError):  # the copy may lack the file, or its disk may be too damaged
                 directory = tree.directory(parent)
-                if directory is not None and _is_file(status := os.lstat(name, dir_fd=directory), room):
+                if directory is not None and _is_file_within_size(status := os.lstat(name, dir_fd=directory), room):
                     link = target / os.fsdecode(path)
                     link.parent.mkdir(parents=True, exist_ok=True)
                     os.link(name, link, src_dir_fd=directory, follow_symlinks=False)
@@ -133,11 +135,11 @@ def _link_files_that_fit(source: Path, paths: Sequence[bytes], target: Path, roo
     return left_out
 
 
-def _is_file(status: os.stat_result, max_bytes: int) -> bool:
+def _is_file_within_size(status: os.stat_result, max_bytes: int) -> bool:
     return stat.S_ISREG(status.st_mode) and status.st_size <= max_bytes
 
 
-def _shift_times(root: Path, paths: Iterable[bytes]) -> None:
+def _shift_mtimes(root: Path, paths: Iterable[bytes]) -> None:
     """Moves the files' modification times back by a nanosecond, so that rsync compares their contents."""
     with Tree(str(root)) as tree:
         for path in paths:

@@ -74,7 +74,7 @@ class Comparisons:
 
     # ---------------------------------------------------------------------------------------------------------- copies
 
-    def follow(self, volumes: Iterable[Volume]) -> None:
+    def update_volumes(self, volumes: Iterable[Volume]) -> None:
         """Drops the comparisons that are outdated, and marks those as urgent that a move waits for.
 
         Call this with the volumes whose primary node is this one, whenever they may have changed."""
@@ -83,7 +83,7 @@ class Comparisons:
         for id_, comparisons in self._copies.items():
             primary = self._volumes[id_].home
             for node_id, each in list(comparisons.items()):
-                each.set_move(is_moving=node_id == primary.next_node_id)
+                each.set_moving(is_moving=node_id == primary.next_node_id)
                 if each.generation != primary.generation or node_id not in copy_target_ids(self._volumes[id_]):
                     del comparisons[node_id]
         self._wake.beat()
@@ -99,7 +99,7 @@ class Comparisons:
         async def quiesced() -> AsyncIterator[None]:
             async with quiesce(), AsyncExitStack() as stack:
                 for each in comparisons:
-                    await stack.enter_async_context(each.in_freeze())
+                    await stack.enter_async_context(each.reading_during_freeze())
                 yield
 
         return quiesced
@@ -120,21 +120,21 @@ class Comparisons:
             if known is None or known.record.session != record.session:
                 known = Comparison(name, primary.generation, self.store.path(name), target, record, self.clock)
             comparisons[node_id], known.target = known, target  # its address may have changed
-            async with self._noting_failure(known):
+            async with self._recording_failure(known):
                 await known.after_round(began, is_complete=is_complete)
-        self.follow(self._volumes.values())
+        self.update_volumes(self._volumes.values())
 
-    def round_due(self, volume: Volume) -> float:
+    def next_round_due_at(self, volume: Volume) -> float:
         """The monotonic time at which the comparison for a move needs another round of replication. NEVER if it needs
         none."""
         comparison = self._comparison_for_move(volume)
         return self._retry_at(comparison) if comparison is not None and comparison.awaits_round else NEVER
 
-    def is_compared(self, volume: Volume) -> bool:
+    def is_destination_verified(self, volume: Volume) -> bool:
         """Whether the copy on the destination of the volume's move was compared for this move, and matches."""
         return (comparison := self._comparison_for_move(volume)) is not None and comparison.is_done
 
-    def describe(self, held: HeldVolume) -> None:
+    def add_move_progress(self, held: HeldVolume) -> None:
         """Adds the progress of the comparison for a move to `held`, this node's report of the volume."""
         volume = self._volumes.get(held.volume_id)
         if volume is not None and (comparison := self._comparison_for_move(volume)) is not None:
@@ -149,7 +149,7 @@ class Comparisons:
 
     # ------------------------------------------------------------------------------------------------------- leftovers
 
-    async def find_leftovers(self) -> None:
+    async def schedule_leftovers(self) -> None:
         """Schedules comparisons for the old contents that moves and failovers have left on this node. Call this
         regularly.
 
@@ -160,7 +160,10 @@ class Comparisons:
         states: dict[str, object] = dict.fromkeys(wanted)
         for about, state in await asyncio.to_thread(self._leftovers_with_verified_copy):
             name = about.volume
-            wanted[name], states[name] = (name, store.copies.content(name), partial(self._note_compared, about)), state
+            wanted[name], states[name] = (
+                (name, store.copies.complete_directory(name), partial(self._mark_as_compared, about)),
+                state,
+            )
         known = {old: each for old, each in self._leftovers.items() if old in states and each[0] == states[old]}
         for old in wanted.keys() - known.keys():
             name, successor, if_same = wanted[old]
@@ -173,19 +176,19 @@ class Comparisons:
 
         Returns the metadata of each, with a value that changes if the old contents must be compared again."""
         found = []
-        for about in self.store.own():
+        for about in self.store.metadata_of_own_volumes():
             if is_left_behind(about) and not about.compared:
                 copy, result = (
-                    self.store.copies.complete(about.volume),
-                    self.store.copies.comparison(about.volume).result,
+                    self.store.copies.metadata(about.volume),
+                    self.store.copies.comparison_record(about.volume).result,
                 )
                 is_verified = seconds_of(result.finished_at) > seconds_of(result.found_at) and not result.differing
                 if is_verified and copy is not None and contains(copy.version, about.version):
                     found.append((about, (about.version, result.finished_at)))
         return found
 
-    async def _note_compared(self, compared: About, name: str) -> None:
-        await asyncio.to_thread(self.store.history.note_compared, name, compared.version)
+    async def _mark_as_compared(self, compared: About, name: str) -> None:
+        await asyncio.to_thread(self.store.history.mark_as_compared, name, compared.version)
         self.store.swarm.changed()
 
     async def _remove_duplicate(self, aside: str) -> None:
@@ -199,27 +202,29 @@ class Comparisons:
     async def run(self) -> None:
         """Works on the comparisons that are due, one at a time, until cancelled."""
         while True:
-            if (job := self._next()) is None:
+            if (job := self._next_job()) is None:
                 retries = (each.retry_at - self.clock.monotonic() for each in self._failures.values())
-                await self._wake.wait_until(self._next, min([CHECK_INTERVAL, *(each for each in retries if each > 0)]))
+                await self._wake.wait_until(
+                    self._next_job, min([CHECK_INTERVAL, *(each for each in retries if each > 0)])
+                )
                 continue
-            async with self._noting_failure(job):
-                await self._work_on(job)
+            async with self._recording_failure(job):
+                await self._run_job(job)
             self.changed()
 
-    async def _work_on(self, job: ComparisonJob) -> None:
+    async def _run_job(self, job: ComparisonJob) -> None:
         async with aclosing(job.steps()) as steps:
             began = self.clock.monotonic()
             async for _ in steps:
                 self._failures.pop(job, None)
                 if not job.is_urgent:
                     rest = REST * (self.clock.monotonic() - began)
-                    await self._wake.wait_until(lambda: (self._next() or job).is_urgent, rest)
-                if self._next() is not job:
+                    await self._wake.wait_until(lambda: (self._next_job() or job).is_urgent, rest)
+                if self._next_job() is not job:
                     return
                 began = self.clock.monotonic()
 
-    def _next(self) -> ComparisonJob | None:
+    def _next_job(self) -> ComparisonJob | None:
         staying = (id_ for id_, each in self._volumes.items() if not each.home.HasField("leaving_since"))
         jobs: list[ComparisonJob] = [job for _, job in self._leftovers.values()]
         jobs += (each for id_ in staying for each in self._copies.get(id_, {}).values())
@@ -231,7 +236,7 @@ class Comparisons:
         return self._failures[job].retry_at if job in self._failures else -NEVER
 
     @asynccontextmanager
-    async def _noting_failure(self, job: ComparisonJob) -> AsyncIterator[None]:
+    async def _recording_failure(self, job: ComparisonJob) -> AsyncIterator[None]:
         try:
             yield
         except (SwarmError, OSError, RuntimeError) as error:  # the last if the host has no thread left

@@ -105,7 +105,7 @@ class Comparison:
         self._frozen: dict[Piece, tuple[bytes, bytes]] = {}  # what this round's freeze has read
         self._freezes = 0  # in this round
 
-    def set_move(self, *, is_moving: bool) -> None:
+    def set_moving(self, *, is_moving: bool) -> None:
         """Notes whether the volume is moving. A move needs a comparison of its own, at full speed."""
         self._is_wanted |= is_moving and not self.is_urgent
         self.is_urgent = is_moving
@@ -142,30 +142,33 @@ class Comparison:
             while True:
                 async with self._lock:
                     if self._should_begin():
-                        await self._begin(stub)
+                        await self._begin_comparison(stub)
                         walk = None
                     elif self._position is not None:
                         walk = walk or Walk(self.source, self._position, self._skipped)
-                        await self._scan(stub, await in_own_thread(walk.take, READ_TIMEOUT))
+                        await self._scan_batch(stub, await in_own_thread(walk.next_batch, READ_TIMEOUT))
                     elif self.has_work():
-                        await self._finish(stub)
+                        await self._finish_comparison(stub)
                 yield
 
-    async def _begin(self, stub: NodeCopiesAsyncStub) -> None:
+    async def _begin_comparison(self, stub: NodeCopiesAsyncStub) -> None:
         record = deepcopy(self.record)
         record.position.CopyFrom(FilePiece())
         record.result.began_at.CopyFrom(timestamp(self.clock.wall()))
         record.result.unreadable = ""
-        await self._save(stub, record, UpdateComparisonRequest(drop_spares=True))
+        await self._save_record(stub, record, UpdateComparisonRequest(drop_spares=True))
         self._is_wanted, self._position, self._skipped, self.compared_bytes = False, Piece(), set(), 0
         self._suspects = {piece: each for piece, each in self._suspects.items() if piece.path in self._wrong}
 
-    async def _scan(self, stub: NodeCopiesAsyncStub, batch: Sequence[Piece]) -> None:
+    async def _scan_batch(self, stub: NodeCopiesAsyncStub, batch: Sequence[Piece]) -> None:
         if not batch:
             self._position = None
             return
         async with first_failure() as group:
-            ours, theirs = group.create_task(self._read(batch)), group.create_task(self._ask(stub, batch))
+            ours, theirs = (
+                group.create_task(self._read_pieces(batch)),
+                group.create_task(self._fetch_checksums(stub, batch)),
+            )
         record = deepcopy(self.record)
         for piece, reading, checksum in zip(batch, ours.result(), theirs.result(), strict=True):
             self.compared_bytes += reading.size
@@ -178,15 +181,15 @@ class Comparison:
         if record != self.record or self.clock.monotonic() >= self._saved_at + SAVE_INTERVAL:
             path, offset = min([batch[-1], *self._suspects], key=lambda piece: (piece.path.split(b"/"), piece.offset))
             record.position.CopyFrom(FilePiece(path=path, offset=offset))
-            await self._save(stub, record, UpdateComparisonRequest())
+            await self._save_record(stub, record, UpdateComparisonRequest())
         self._position = batch[-1]
 
-    async def _finish(self, stub: NodeCopiesAsyncStub) -> None:
+    async def _finish_comparison(self, stub: NodeCopiesAsyncStub) -> None:
         record = deepcopy(self.record)
         record.ClearField("position")
         record.result.finished_at.CopyFrom(timestamp(self.clock.wall()))
         record.result.differing = 0
-        await self._save(stub, record, UpdateComparisonRequest())
+        await self._save_record(stub, record, UpdateComparisonRequest())
 
     # ---------------------------------------------------------------------------------------------------------- rounds
 
@@ -194,19 +197,21 @@ class Comparison:
         self._frozen, self._freezes = {}, 0
 
     @asynccontextmanager
-    async def in_freeze(self) -> AsyncIterator[None]:
+    async def reading_during_freeze(self) -> AsyncIterator[None]:
         """Reads some constantly changing pieces at the start and at the end of a round's freeze, which this context
         wraps.
 
         A failed read never fails the round."""
         self._frozen, self._freezes = {}, self._freezes + 1
         is_only = self._freezes == 1  # or it is not known which freeze the copy shows
-        first = await self._read_briefly([piece for piece, each in self._suspects.items() if each.is_busy and is_only])
+        first = await self._read_within_time_limit(
+            [piece for piece, each in self._suspects.items() if each.is_busy and is_only]
+        )
         yield
-        last = await self._read_briefly(list(first))
+        last = await self._read_within_time_limit(list(first))
         self._frozen = {piece: (first[piece], checksum) for piece, checksum in last.items()}
 
-    async def _read_briefly(self, pieces: Sequence[Piece]) -> dict[Piece, bytes]:
+    async def _read_within_time_limit(self, pieces: Sequence[Piece]) -> dict[Piece, bytes]:
         def checksums() -> dict[Piece, bytes]:
             found, deadline = {}, self.clock.monotonic() + FROZEN_READ
             for piece in pieces:
@@ -231,7 +236,7 @@ class Comparison:
             return
         async with self._lock, self._connected() as stub:
             judged = {piece: each for piece, each in self._suspects.items() if each.read_at < began}
-            left = await self._judge(stub, judged) if is_complete else {}
+            left = await self._recheck_suspects(stub, judged) if is_complete else {}
             wrong = {piece.path for piece, each in left.items() if not each.is_busy}
             skipped = self._skipped.intersection(piece.path for piece in judged) - self._wrong
             suspects = {piece: each for piece, each in left.items() if piece.path in wrong or piece.path not in skipped}
@@ -240,21 +245,23 @@ class Comparison:
             record = self._record_with_differences(new, len(known)) if is_complete else self.record
             request = UpdateComparisonRequest(set_aside=new, send_again=sorted(wrong | skipped))
             if request.send_again or record != self.record:
-                await self._save(stub, record, request)
+                await self._save_record(stub, record, request)
             self._suspects, self._wrong, self._awaits_rsync = suspects, known, bool(request.send_again)
         if unrepaired := wrong.difference(new):
             raise InternalError(
                 f"{_printable_path(min(unrepaired))!r} still differs on {self.target.name} after it was sent again"
             )
 
-    async def _judge(self, stub: NodeCopiesAsyncStub, suspects: dict[Piece, Suspect]) -> dict[Piece, Suspect]:
+    async def _recheck_suspects(
+        self, stub: NodeCopiesAsyncStub, suspects: dict[Piece, Suspect]
+    ) -> dict[Piece, Suspect]:
         """Compares the mismatched pieces with the copy again. Returns those that are wrong, or that changed too often
         to tell."""
-        copy = dict(zip(suspects, await self._ask(stub, list(suspects)), strict=True))
+        copy = dict(zip(suspects, await self._fetch_checksums(stub, list(suspects)), strict=True))
         unmatched = [piece for piece, each in suspects.items() if copy[piece] != each.reading.checksum]
         left = {}
         # As rsync reads: if only the page cache still has the right bytes, the copy has them too, and must keep them.
-        for piece, reading in zip(unmatched, await self._read(unmatched, cached=True), strict=True):
+        for piece, reading in zip(unmatched, await self._read_pieces(unmatched, cached=True), strict=True):
             verdict = judge(copy[piece], suspects[piece].reading, reading, self._frozen.get(piece))
             if verdict is not ComparisonVerdict.RIGHT:
                 left[piece] = Suspect(reading, self.clock.monotonic(), is_busy=verdict is ComparisonVerdict.BUSY)
@@ -285,10 +292,10 @@ class Comparison:
         except grpc.aio.AioRpcError as error:
             raise from_rpc(error, self.target.name) from error
 
-    async def _read(self, pieces: Sequence[Piece], *, cached: bool = False) -> list[Reading]:
+    async def _read_pieces(self, pieces: Sequence[Piece], *, cached: bool = False) -> list[Reading]:
         return await in_own_thread(lambda: read(self.source, pieces, cached=cached), READ_TIMEOUT)
 
-    async def _ask(self, stub: NodeCopiesAsyncStub, pieces: Sequence[Piece]) -> Sequence[bytes]:
+    async def _fetch_checksums(self, stub: NodeCopiesAsyncStub, pieces: Sequence[Piece]) -> Sequence[bytes]:
         """Fetches the checksums of these pieces from the node that has the copy."""
         request = ChecksumRequest(volume=self.volume, generation=self.generation)
         request.pieces.extend(FilePiece(path=path, offset=offset) for path, offset in pieces)
@@ -297,7 +304,7 @@ class Comparison:
             raise InternalError(f"{self.target.name} sent {len(checksums)} checksums instead of {len(pieces)}")
         return checksums
 
-    async def _save(
+    async def _save_record(
         self, stub: NodeCopiesAsyncStub, record: ComparisonRecord, request: UpdateComparisonRequest
     ) -> None:
         request.volume, request.generation = self.volume, self.generation

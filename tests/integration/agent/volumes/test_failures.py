@@ -92,14 +92,14 @@ async def test_a_container_gets_its_volume_when_the_disk_has_room_again(small: P
 @pytest.mark.root
 def test_a_version_advances_durably_on_a_full_disk(small: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     history, synced = VersionHistory(small), []
-    history.ensure("data")
+    history.ensure_version("data")
     fill(small)
     monkeypatch.setattr(os, "fsync", lambda file: synced.append(Path(files.path_of(file)).read_bytes()))
     label = history.version_for_copy("data", in_use=True)
     assert history.read("data").version.branches[-1].position > label.version.branches[-1].position
     assert synced == [history.read("data").SerializeToString()]
     with pytest.raises(OSError, match="No space left"):
-        history.ensure("other")
+        history.ensure_version("other")
     assert history.read("other") is None
 
 

@@ -32,7 +32,8 @@ def test_a_copy_from_before_any_moment_of_the_last_hour_is_kept(seed: int) -> No
 
 def notes(copying: Copying) -> list[tuple[float, str]]:
     return [
-        (about.contents_at.seconds - NOW, (path / "note").read_text()) for about, path in copying.copies.earlier("data")
+        (about.contents_at.seconds - NOW, (path / "note").read_text())
+        for about, path in copying.copies.earlier_copies("data")
     ]
 
 
@@ -43,7 +44,7 @@ async def test_the_last_writes_before_a_deletion_stay_for_an_hour(copying: Copyi
         copying.write("note", day)
         await copying.send(at=NOW + at)
     assert notes(copying) == [(0, "monday")]
-    assert (copying.copied / "table").samefile(copying.copies.earlier("data")[0][1] / "table")
+    assert (copying.copied / "table").samefile(copying.copies.earlier_copies("data")[0][1] / "table")
 
     table.unlink()
     copying.write("note", "deleted")

@@ -72,7 +72,7 @@ class Mirror:
     def update(self) -> int:
         """Returns how many bytes it has read."""
         with files.opened(str(self._path), os.O_RDONLY | os.O_DIRECT) as file:
-            found = self._blocks.take(file, os.fstat(file).st_size)
+            found = self._blocks.take_changes(file, os.fstat(file).st_size)
             assert found is not None, "the trace has failed"
             self.data = self.data[: found.size].ljust(found.size, b"\0")
             for offset, data in (*files.read(file, found.changed), *((a, bytes(b - a)) for a, b in found.holes)):

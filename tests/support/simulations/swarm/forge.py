@@ -267,7 +267,7 @@ def failing_restores(seed):
         if forge.world.containers() != servers or await forge.findings("restore-unfinished"):
             forge.world.fail(RETURNS, "a restore without its files has touched the site")
         forge.world.storage.broken, host, before = set(), forge.host_of(FILES), forge.world.loop.time()
-        async with host.volumes.activation_lock(FILES):  # its volume stays as it is
+        async with host.volumes.lock_for_choosing_files(FILES):  # its volume stays as it is
             await forge.swarmctl(*restore, "--detach")
             await forge.until(lambda: any(each.is_replaced for each in forge.restore.volumes), "nothing is replaced")
             await host.cut_power()

@@ -59,7 +59,7 @@ class Host:
         self.history, self.is_shutting_down = Notes(self.disk, self.rng), False
         self.compared_with: dict[str, str] = {}  # by volume: the target of its move, once that has an equal copy
         for name in self.disk.volumes:
-            self.history.ensure(name)
+            self.history.ensure_version(name)
 
     def take_image(self) -> Disk:
         self.image = copy.deepcopy(self.disk)
@@ -148,7 +148,7 @@ class Host:
             description.used_volumes.append(UsedVolume(name=name, used_at=at, empty=is_empty, size_bytes=size))
             note, volume = disk.notes.get(name), by_name.get(name, Volume())
             if note is not None:
-                description.contents.append(self.history.reported(name, note, in_use=name in used))
+                description.contents.append(self.history.version_report(name, note, in_use=name in used))
             is_copied_here = node_id in copy_target_ids(volume)
             had_primary = note is not None and note.volume_id
             if had_primary and (name not in held or (held[name].generation <= note.generation and not is_copied_here)):

@@ -53,7 +53,7 @@ class Node:
         return [each for each in status.anonymous_volumes if each.name]
 
     def volumes(self) -> list[str]:
-        return [each.name for each in self.host.volumes.used()]
+        return [each.name for each in self.host.volumes.data_volumes()]
 
 
 @pytest.fixture
@@ -273,7 +273,7 @@ async def test_a_rollback_takes_back_the_volume_of_a_removed_service(node: Node,
     assert (await node.start("t2", [taken]) / "rows").read_text() == "1"
     await node.stop("t2")
     (kept,) = node.volumes()
-    assert owner_of_anonymous(kept) == owner_of_anonymous(name) and not node.host.volumes.missing()
+    assert owner_of_anonymous(kept) == owner_of_anonymous(name) and not node.host.volumes.lost_volumes()
 
 
 @pytest.mark.parametrize("cause", ["time", "disk"])

@@ -11,38 +11,38 @@ from agent.volumes.blocks.ranges import union
 
 def test_a_split_write_of_the_device_mapper_runs_whole_until_its_last_part_is_reported() -> None:
     mapper = Bios(reports_parts=False)
-    assert mapper.note([(100, 400)], []) == mapper.running() == [(100, 400)]
-    assert mapper.note([], [(384, 400)]) == mapper.running() == []
-    assert mapper.seen == 300
+    assert mapper.record_events([(100, 400)], []) == mapper.running_writes() == [(100, 400)]
+    assert mapper.record_events([], [(384, 400)]) == mapper.running_writes() == []
+    assert mapper.sectors_seen == 300
 
 
 def test_a_split_write_of_md_runs_until_its_last_part_is_reported() -> None:
     raid = Bios(reports_parts=True)
-    assert union(raid.note([(100, 400)], [(100, 256)])) == raid.running() == [(100, 400)]
-    raid.note([], [(256, 400)])
-    assert (raid.running(), raid.seen) == ([], 300)
+    assert union(raid.record_events([(100, 400)], [(100, 256)])) == raid.running_writes() == [(100, 400)]
+    raid.record_events([], [(256, 400)])
+    assert (raid.running_writes(), raid.sectors_seen) == ([], 300)
 
 
 @pytest.mark.parametrize(("reports_parts", "written"), [(True, (384, 400)), (False, (0, 400))])
 def test_a_write_from_before_the_trace_counts(reports_parts: bool, written: tuple[int, int]) -> None:
     device = Bios(reports_parts=reports_parts)
-    assert device.note([], [(384, 400)]) == [written]
-    device.note([(500, 600)], [(500, 600)])
-    assert device.seen == 116
+    assert device.record_events([], [(384, 400)]) == [written]
+    device.record_events([(500, 600)], [(500, 600)])
+    assert device.sectors_seen == 116
 
 
 def test_of_two_writes_with_one_end_either_may_complete_first() -> None:
     mapper = Bios(reports_parts=False)
-    mapper.note([(100, 400), (392, 400)], [(392, 400)])
-    assert mapper.running() == [(100, 400)]
-    mapper.note([], [(392, 400)])
-    assert (mapper.running(), mapper.seen) == ([], 308)
+    mapper.record_events([(100, 400), (392, 400)], [(392, 400)])
+    assert mapper.running_writes() == [(100, 400)]
+    mapper.record_events([], [(392, 400)])
+    assert (mapper.running_writes(), mapper.sectors_seen) == ([], 308)
 
 
 def test_a_device_that_reports_no_completions_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bios, "MAX_RUNNING", 1)
     with pytest.raises(OSError, match="have not completed"):
-        Bios(reports_parts=True).note([(0, 8), (8, 16)], [])
+        Bios(reports_parts=True).record_events([(0, 8), (8, 16)], [])
 
 
 @pytest.mark.parametrize(
@@ -58,7 +58,7 @@ def test_other_devices_are_refused(tmp_path: Path, files: dict[str, str], reason
         (tmp_path / name).parent.mkdir()
         (tmp_path / name).write_text(f"{value}\n")
     with pytest.raises(OSError, match=reason):
-        trace._bios_of(tmp_path)
+        trace._bio_tracker_for(tmp_path)
 
 
 @pytest.mark.parametrize("name", [b"LOST 1 EVENTS", b"\nCPU:0 [LOST 1", b"\nxfs_a ino z"])

@@ -42,13 +42,13 @@ class Node:
             tasks=lambda: dict.fromkeys(self.tasks, True) | dict.fromkeys(self.released, False),
             users=lambda: self.users,
             parent_of=lambda _: "/parent",
-            on_first=lambda: self.reports.append(self.leases.holds("v1")),
+            on_first=lambda: self.reports.append(self.leases.has_lease("v1")),
             now=lambda: self.now,
             admit_timeout=0.01,
         )
 
     async def answer(self, request: int, *volumes: str) -> bool:
-        return await self.leases.answered(dispatcher.Leases(request=request, volume_ids=volumes))
+        return await self.leases.record_response(dispatcher.Leases(request=request, volume_ids=volumes))
 
 
 @pytest.fixture
@@ -106,21 +106,25 @@ async def test_a_singleton_starts_only_with_a_lease_and_is_guarded_until_the_fir
     node.tasks += ["c1", "t2"]
     with pytest.raises(NoLease, match="may run the task"):
         await node.leases.admit_task("t2")
-    await node.leases.answered(dispatcher.Leases(request=node.leases.request(), volume_ids=["v1"], task_ids=node.tasks))
+    await node.leases.record_response(
+        dispatcher.Leases(request=node.leases.request(), volume_ids=["v1"], task_ids=node.tasks)
+    )
     await node.leases.admit_task("t2")
     node.now += 5
-    await node.leases.answered(dispatcher.Leases(request=node.leases.request(), volume_ids=["v1"], task_ids=["t2"]))
+    await node.leases.record_response(
+        dispatcher.Leases(request=node.leases.request(), volume_ids=["v1"], task_ids=["t2"])
+    )
     assert {id_: entry.until for id_, entry in guard.read(node.run).items()} == {"c1": 100 + LEASE, "t2": 105 + LEASE}
 
 
 async def test_a_task_whose_lease_was_withdrawn_is_no_longer_guarded(node: Node) -> None:
     node.volume.spec.ClearField("copies")
     node.tasks = ["c2"]
-    await node.leases.answered(dispatcher.Leases(request=node.leases.request(), task_ids=["c2"]))
+    await node.leases.record_response(dispatcher.Leases(request=node.leases.request(), task_ids=["c2"]))
     assert list(guard.read(node.run)) == ["c2"]
     node.tasks, node.released = [], ["c2"]
     assert node.leases.request() == 0
-    await node.leases.tidy()
+    await node.leases.refresh_guard()
     assert not guard.read(node.run)
 
 
@@ -141,24 +145,24 @@ async def test_a_container_stays_listed_until_it_is_gone(node: Node) -> None:
     await node.answer(node.leases.request())  # the volume leaves this node
     assert guard.read(node.run)["c1"].until == 100 + LEASE
     node.users["data"] = []
-    await node.leases.tidy()
+    await node.leases.refresh_guard()
     assert guard.read(node.run) == {}
 
 
 async def test_a_volume_whose_failover_is_turned_off_loses_its_lease(node: Node) -> None:
     await node.answer(node.leases.request(), "v1")
     node.volume.spec.copies.ClearField("failover")
-    await node.leases.tidy()
+    await node.leases.refresh_guard()
     assert guard.read(node.run) == {}
     assert node.leases.request() == 0
-    assert not node.leases.holds("v1"), "the managers would expect a node that is cut off to stop its containers"
+    assert not node.leases.has_lease("v1"), "the managers would expect a node that is cut off to stop its containers"
 
     node.now += 10 * LEASE
     node.volume.spec.copies.failover.CopyFrom(duration(60))
     await node.answer(node.leases.request())
     assert guard.read(node.run) == {}, "the old lease would kill the container"
     await node.answer(node.leases.request(), "v1")
-    assert node.leases.holds("v1") and guard.read(node.run)["c1"].until == node.now + LEASE
+    assert node.leases.has_lease("v1") and guard.read(node.run)["c1"].until == node.now + LEASE
 
 
 @pytest.mark.slow

@@ -98,7 +98,7 @@ async def test_containers_share_a_mount_across_agents_and_the_first_fills_it(plu
     await store.provide("two", VolumeSpec(name="data"), None)
     await store.release("one")
     assert plugin.volumes["data"] == mounts and (store.path("data") / "etc").is_dir()
-    assert not store.used() and not store.contents()  # or tasks would wait for this node
+    assert not store.data_volumes() and not store.version_reports()  # or tasks would wait for this node
     await store.release("two")
     await store.remove("data")
     assert not plugin.volumes and not plugin.killed and (plugin.data / "etc").is_dir()
@@ -110,12 +110,16 @@ async def test_a_lost_mount_kills_its_holders_and_a_forgotten_volume_is_created_
     unmount(store.path("data"))
     plugin.volumes.clear()
     await store.provide("new", SPEC, None)
-    assert plugin.killed == ["old"] and store.plugins.loss_of("old") and not store.plugins.loss_of("new")
+    assert (
+        plugin.killed == ["old"]
+        and store.plugins.describe_lost_mount("old")
+        and not store.plugins.describe_lost_mount("new")
+    )
     await store.release("old")
     assert store.path("data").samefile(plugin.data)
     unmount(store.path("data"))
     await store.provide("new", SPEC, None)  # as for the next step of its task
-    assert not store.plugins.loss_of("new")
+    assert not store.plugins.describe_lost_mount("new")
 
 
 async def test_a_hanging_mount_delays_no_other_volume_and_the_next_agent_undoes_it(plugin: Plugin) -> None:
@@ -256,7 +260,7 @@ async def test_a_volume_is_unmounted_when_its_plugin_is_back(plugin: Plugin, cap
     store = plugin.store()
     await store.provide("one", SPEC, None)
     with pytest.raises(FailedPrecondition, match="the plugin fake stores the volume data"):
-        store.local("data")
+        store.local_directory("data")
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(f"/proc/self/fd/{(handle := os.open(plugin.root, os.O_PATH))}/fake.sock")  # the path may be too long
         os.close(handle)

@@ -61,11 +61,11 @@ async def test_each_change_withdraws_the_report(node: Node, tmp_path: Path) -> N
     await node.check(anonymous, "data")
     await store.release("t1")
     await node.check("data")
-    await store.change(store.rename, "data", "old")
+    await store.change_on_disk(store.rename, "data", "old")
     await node.check("old")
-    for change, names in ((store.replace, ("old", "restored")), (store.keep, ("old", "restored", "saved"))):
+    for change, names in ((store.replace, ("old", "restored")), (store.keep_as_volume, ("old", "restored", "saved"))):
         (tmp_path / "content").mkdir()
-        await store.change(change, names[-1], tmp_path / "content")
+        await store.change_on_disk(change, names[-1], tmp_path / "content")
         await node.check(*names)
     await store.remove("old")
     await node.check("restored", "saved")
@@ -88,7 +88,7 @@ async def test_a_long_list_is_not_reported(node: Node) -> None:
 
 async def test_reports_continue_after_a_list_has_failed(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(node.store.copies, "held", failing := Mock(side_effect=FileNotFoundError))
+        patch.setattr(node.store.copies, "all_metadata", failing := Mock(side_effect=FileNotFoundError))
         node.reporter.changed()
         await until(lambda: failing.called)
     await node.store.create(VolumeSpec(name="data"))

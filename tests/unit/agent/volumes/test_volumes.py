@@ -106,7 +106,7 @@ async def test_some_volumes_are_never_filled(host: FakeHost, tasks: TaskSupervis
     for name, text in own.items():
         (host.volumes.path("data") / name).write_text(text)
     if reason == "restored":
-        host.volumes.note_restore("data", host.volumes.path("data"))
+        host.volumes.record_if_restored_empty("data", host.volumes.path("data"))
     assert files_of(await start_with_volume(host, tasks, no_copy=reason == "nocopy")) == own
 
 
@@ -431,7 +431,7 @@ async def test_standalone_use_does_not_count_as_use_by_a_task(host: FakeHost) ->
     async def use(container_id: str) -> types.UsedVolume:
         await host.volumes.provide(container_id, types.VolumeSpec(name="data"), None)
         await host.volumes.release(container_id)
-        return host.volumes.used()[0]
+        return host.volumes.data_volumes()[0]
 
     (host.state / "engine/containers" / ("a" * 64)).mkdir(parents=True)
     made = await use("a" * 64)
@@ -450,12 +450,12 @@ async def test_a_removed_volume_leaves_no_file(host: FakeHost) -> None:
 
 
 async def test_a_node_knows_a_volume_by_any_trace(host: FakeHost) -> None:
-    host.volumes.copies.content("copied").mkdir(parents=True)
+    host.volumes.copies.complete_directory("copied").mkdir(parents=True)
     host.volumes.expected.add("lost")
     for name in ("copied", "lost"):
-        assert host.volumes.knows(name)
+        assert host.volumes.has_trace_of(name)
         await host.volumes.remove(name)
-        assert not host.volumes.knows(name)
+        assert not host.volumes.has_trace_of(name)
 
 
 @pytest.mark.virtual_time
@@ -482,7 +482,7 @@ async def test_after_a_power_cut_a_volume_was_last_used_when_it_was_written(tmp_
     rows.write_text("1")
     await asyncio.sleep(0.05)
     await after.release("t1")
-    assert after.used()[0].used_at.ToNanoseconds() == pytest.approx(rows.stat().st_ctime_ns, abs=1e7)
+    assert after.data_volumes()[0].used_at.ToNanoseconds() == pytest.approx(rows.stat().st_ctime_ns, abs=1e7)
 
 
 async def test_a_volume_whose_options_were_lost_is_still_listed(tmp_path: Path) -> None:
@@ -510,10 +510,10 @@ async def test_only_a_new_volume_gets_its_owner(host: FakeHost, tmp_path: Path) 
 
 async def test_only_a_volume_with_files_on_this_node_can_be_copied(host: FakeHost) -> None:
     with pytest.raises(NotFound, match="there is no volume data on this node"):
-        host.volumes.local("data")
+        host.volumes.local_directory("data")
     await host.volumes.create(types.VolumeSpec(name="data", options={"type": "nfs", "device": ":/export"}))
     with pytest.raises(FailedPrecondition, match="only mounts :/export, which is stored elsewhere"):
-        host.volumes.local("data")
+        host.volumes.local_directory("data")
 
 
 async def test_without_the_managers_the_volumes_of_tasks_are_unconfirmed(host: FakeHost) -> None:

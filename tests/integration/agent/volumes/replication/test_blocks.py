@@ -141,7 +141,7 @@ async def test_no_change_is_missed(table: Path) -> None:
     assert blocks is not None, changes.why_not_followed(table.parent)
     for _ in range(150):
         with files.opened(str(table), os.O_RDONLY | os.O_DIRECT) as file:
-            found = blocks.take(file, table.stat().st_size)
+            found = blocks.take_changes(file, table.stat().st_size)
             mirror = mirror[: found.size].ljust(found.size, b"\0")
             for offset, data in (*files.read(file, found.changed), *((a, bytes(b - a)) for a, b in found.holes)):
                 mirror[offset : offset + len(data)] = data
@@ -160,8 +160,8 @@ async def test_each_copy_shows_its_freeze_and_earlier_ones_stay_as_they_were(cop
         made = await copy(copying, lambda: freezes.append([change(table, draw) for _ in range(4)]))
         assert not made.problems
         assert os.listxattr(copy_of(copying, table)) == os.listxattr(table)
-        shown[copying.copies.complete("data").moment] = described(copying.copied)
-        for about, path in copying.copies.earlier("data"):
+        shown[copying.copies.metadata("data").moment] = described(copying.copied)
+        for about, path in copying.copies.earlier_copies("data"):
             assert described(path) == shown[about.moment]
     assert len(freezes) == 8  # no patch was refused
 
@@ -312,14 +312,14 @@ async def test_the_trace_is_read_before_a_neighbour_fills_it(table: Path, monkey
         files.opened(neighbour, os.O_WRONLY | os.O_DIRECT | os.O_CREAT) as direct,
         mmap.mmap(-1, PAGE) as page,
     ):
-        blocks.take(file, SIZE)
+        blocks.take_changes(file, SIZE)
         for _ in range(10):
             seen.clear()
             for _ in range(400):
                 os.pwrite(direct, page, 0)
             await until(lambda: len(seen) >= 400)
         write_page(table, 1)
-        assert sum(end - start for start, end in blocks.take(file, SIZE).changed) < SIZE // 4
+        assert sum(end - start for start, end in blocks.take_changes(file, SIZE).changed) < SIZE // 4
 
 
 async def test_a_write_that_is_running_counts_again(table: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -328,8 +328,8 @@ async def test_a_write_that_is_running_counts_again(table: Path, monkeypatch: py
     with files.opened(str(table), os.O_RDONLY) as file:
         with monkeypatch.context() as stacked:
             stacked.setattr(blocks._disk, "running", lambda: [(0, 1 << 40)])
-            blocks.take(file, SIZE)
-        assert [blocks.take(file, SIZE).changed for _ in range(2)] == [[(0, SIZE)], []]
+            blocks.take_changes(file, SIZE)
+        assert [blocks.take_changes(file, SIZE).changed for _ in range(2)] == [[(0, SIZE)], []]
 
 
 async def test_the_blocks_of_a_failed_round_go_with_the_next(
@@ -401,7 +401,7 @@ def test_a_patch_stays_inside_the_copy(tmp_path: Path, path: bytes) -> None:
     (tree / "file link").symlink_to(tmp_path / "outside")
     patch = FilePatch(path=path, parts=[{"data": b"lost"}], size=4, attributes={"mode": 0o100600})
     with pytest.raises((Conflict, InvalidArgument)):
-        spares.Spares(tmp_path / "spares").apply(tree, iter([patch]), nullcontext)
+        spares.Spares(tmp_path / "spares").apply_patches(tree, iter([patch]), nullcontext)
     assert (tmp_path / "outside").read_text() == "kept"
 
 
@@ -448,7 +448,7 @@ async def test_a_trace_that_may_lack_writes_fails(
     traced = trace.Trace(table.stat().st_dev)
     try:
         if "attached" in reason:
-            monkeypatch.setattr(traced, "_counted", lambda: 0)
+            monkeypatch.setattr(traced, "_read_sector_counter", lambda: 0)
         with files.opened(str(table), os.O_WRONLY | os.O_DIRECT) as direct, mmap.mmap(-1, PAGE) as page:
             for _ in range(0 if "attached" in reason else 300 * os.cpu_count()):
                 os.pwrite(direct, page, 0)

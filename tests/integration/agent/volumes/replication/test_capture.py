@@ -204,7 +204,7 @@ async def test_busy_files_alone_never_become_the_copy(
     monkeypatch.setattr(capture.Capture, "build", lose_the_first_part)
     with pytest.raises(AssertionError, match="the first part of the copy of the volume data is gone"):
         await copy(copying, nullcontext)
-    assert not copying.copies.held()
+    assert not copying.copies.all_metadata()
 
 
 async def test_a_capture_keeps_attributes_holes_and_special_files(copying: Copying, disk: Path) -> None:
@@ -248,7 +248,7 @@ async def test_a_capture_that_takes_too_long_leaves_nothing(copying: Copying, di
             await capture.capture(copying.source, directory / "content", nullcontext, SystemClock(), copying.limits)
     with pytest.raises(DeadlineExceeded):
         await copy(copying, nullcontext)
-    assert not copying.copies.held()
+    assert not copying.copies.all_metadata()
     assert not list((disk / "scratch").iterdir())
 
 

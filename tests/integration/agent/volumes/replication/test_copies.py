@@ -71,7 +71,7 @@ class Copying:
 
     @property
     def copied(self) -> Path:
-        return self.copies.content("data")
+        return self.copies.complete_directory("data")
 
     def write(self, name: str, content: str | bytes, *, at: float = LONG_AGO) -> Path:
         path = self.source / name
@@ -119,7 +119,7 @@ async def test_a_copy_has_everything_and_the_next_one_takes_only_the_difference(
     copying.write("dir/note", "first")
     os.link(copying.source / "dir/note", copying.source / "link")
     assert await copying.send() > 3_000_000
-    assert [about.contents_at for about in copying.copies.held()] == [timestamp(NOW)]
+    assert [about.contents_at for about in copying.copies.all_metadata()] == [timestamp(NOW)]
 
     with (copying.source / "table").open("r+b") as table:
         table.seek(1_000_000)
@@ -160,7 +160,7 @@ async def test_files_that_a_power_cut_has_emptied_are_sent_again(copying: Copyin
     os.utime(arrived, (LONG_AGO, LONG_AGO))
 
     copying.copies.__init__(copying.source.parent)  # the receiver starts again
-    await copying.copies.recover()
+    await copying.copies.finish_interrupted_set()
     await copying.send()
     assert (copying.copied / "upload.zip").read_bytes() == upload.read_bytes()
 
@@ -211,7 +211,7 @@ async def test_a_link_that_became_a_directory_is_not_followed(copying: Copying, 
 
 async def test_a_copy_to_a_hanging_disk_fails(copying: Copying, monkeypatch: pytest.MonkeyPatch) -> None:
     copying.stall_timeout = 0.2
-    monkeypatch.setattr(copying.copies, "compare", lambda *_: asyncio.Event().wait())
+    monkeypatch.setattr(copying.copies, "receive_file_list", lambda *_: asyncio.Event().wait())
     with pytest.raises(DeadlineExceeded, match="node n2 made no progress"):
         await copying.send()
 
@@ -242,7 +242,7 @@ async def test_only_the_primary_node_of_a_volume_may_send_a_copy_and_only_where_
     copying.volume.ClearField("copies")
     with pytest.raises(SwarmError, match="holds no copy of the volume data"):
         await copying.send()
-    assert not copying.copies.held()
+    assert not copying.copies.all_metadata()
 
 
 async def test_a_round_keeps_the_files_still_only_while_it_reads_the_last_differences(copying: Copying) -> None:
@@ -264,7 +264,7 @@ async def test_a_round_keeps_the_files_still_only_while_it_reads_the_last_differ
     assert log == ["frozen", "thawed"]
     assert list(made.problems) == ["n3"] and "node n3 cannot be reached" in str(made.problems["n3"])
     assert 0 < made.froze < 5 and [timestamp(made.contents_at)] == [
-        about.contents_at for about in copying.copies.held()
+        about.contents_at for about in copying.copies.all_metadata()
     ]
 
 
@@ -320,7 +320,7 @@ async def test_each_container_gets_its_last_command_and_the_first_failure_counts
 
     runtime.exec, commands = execute, types.VolumeCopies(before="begin", after="end")
     with pytest.raises(FailedPrecondition, match=f"exited with code 1: {failing[0]}"):
-        async with Freezer(runtime, tmp_path).prepared(["a", "exited", "b"], commands):
+        async with Freezer(runtime, tmp_path).between_copy_commands(["a", "exited", "b"], commands):
             seen.append("copy")
     assert seen == expected
 

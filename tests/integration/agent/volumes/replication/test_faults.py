@@ -86,7 +86,7 @@ async def test_a_copy_that_does_not_fit_fails_and_frees_its_room(copying: Copyin
     assert isinstance(problem, ResourceExhausted)
     assert str(problem).startswith("node n2 has no space for the copy: the disk") and f"{disk}/data" in str(problem)
     assert not (disk / "data/incoming").exists()
-    assert [about.contents_at for about in copying.copies.held()] == [timestamp(NOW)]
+    assert [about.contents_at for about in copying.copies.all_metadata()] == [timestamp(NOW)]
 
     await run(["mount", "-o", "remount,size=200m,nr_inodes=20000", disk])
     assert not (await one_round(copying)).problems
@@ -109,7 +109,7 @@ async def test_a_copy_leaves_the_reserve_of_the_disk(
     copying.write("table", os.urandom(63 * MB))  # it would fit
     with pytest.raises(ResourceExhausted):
         await copying.send()
-    assert not copying.copies.held()
+    assert not copying.copies.all_metadata()
 
 
 async def test_earlier_copies_make_room_for_the_next_one(copying: Copying, disk: Path) -> None:
@@ -117,7 +117,7 @@ async def test_earlier_copies_make_room_for_the_next_one(copying: Copying, disk:
         content = copying.write("table", b"%d" % number * 25 * MB, at=LONG_AGO + number).read_bytes()
         await copying.send(at=NOW + number)
     assert (copying.copied / "table").read_bytes() == content
-    assert [about.contents_at for about, _ in copying.copies.earlier("data")] == [timestamp(NOW + 1)]
+    assert [about.contents_at for about, _ in copying.copies.earlier_copies("data")] == [timestamp(NOW + 1)]
 
 
 @pytest.mark.parametrize(("word", "index"), [("--server", 0), ("--server", -1), ("--blocking-io", 0)])
@@ -149,8 +149,8 @@ async def test_holes_are_not_sent(copying: Copying) -> None:
 
 async def test_every_pass_has_the_whole_description(copying: Copying, monkeypatch: pytest.MonkeyPatch) -> None:
     """And the last round of a move, for which the tasks have stopped, is a single pass."""
-    begin, seen = copying.copies.begin, []
-    monkeypatch.setattr(copying.copies, "begin", lambda start: seen.append(start.volume_id) or begin(start))
+    begin, seen = copying.copies.begin_pass, []
+    monkeypatch.setattr(copying.copies, "begin_pass", lambda start: seen.append(start.volume_id) or begin(start))
     for left_at, passes in ((None, 2), (timestamp(NOW), 1)):
         start = CopyTransfer.Start(volume="data", generation=1, volume_id="v1", left_at=left_at)
         await copy_round(
@@ -163,7 +163,7 @@ async def test_every_pass_has_the_whole_description(copying: Copying, monkeypatc
             limits=copying.limits,
         )
         assert seen == ["v1"] * passes
-        assert copying.copies.complete("data").left_at == start.left_at
+        assert copying.copies.metadata("data").left_at == start.left_at
         seen.clear()
 
 
@@ -186,7 +186,7 @@ async def ending_early(_, start: CopyTransfer.Start, requests) -> AsyncIterator[
 
 BROKEN = Mock(side_effect=OSError(errno.EIO, "Input/output error"))
 FAULTS = {  # a pattern of the error → what is replaced
-    "^node n2: .*/data cannot be written": [("agent.volumes.blocks.spares.Spares.tidy", BROKEN)],
+    "^node n2: .*/data cannot be written": [("agent.volumes.blocks.spares.Spares.remove_unneeded", BROKEN)],
     "^node n2: .*/data cannot be written: .*Input/output": [(copies, "exchange", BROKEN)],
     "^node n2: the list of a volume's files is damaged": [(file_lists, "compress_list", lambda _: [b"noise"])],
     "^node n2: a chunk of the copy is damaged": [
@@ -197,7 +197,7 @@ FAULTS = {  # a pattern of the error → what is replaced
     "^node n2 ended the copy early": [(transfer, "receive", ending_early)],
     "^node n2 did not begin to take a copy": [
         (transfer, "START_TIMEOUT", 0.05),
-        (copies.CopyStore, "begin", lambda *_: asyncio.Event().wait()),
+        (copies.CopyStore, "begin_pass", lambda *_: asyncio.Event().wait()),
     ],
 }
 
@@ -222,7 +222,7 @@ async def test_rsync_may_be_the_first_to_find_the_disk_full(
     copying: Copying, disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await run(["mount", "-o", "remount,size=1m", disk])
-    monkeypatch.setattr(copying.copies, "free_space", AsyncMock(return_value=math.inf))
+    monkeypatch.setattr(copying.copies, "writable_bytes", AsyncMock(return_value=math.inf))
     copying.write("table", os.urandom(4 * MB))
     with pytest.raises(ResourceExhausted, match="node n2 has no space for the copy: the disk is full: rsync"):
         await copying.send()
@@ -246,7 +246,7 @@ async def test_a_copy_is_complete_even_if_the_earlier_one_cannot_be_kept(
     await copying.send()
     (copying.copied.parents[1] / "earlier").touch()
     await copying.send(at=NOW + 1)
-    assert copying.copies.complete("data").contents_at == timestamp(NOW + 1)
+    assert copying.copies.metadata("data").contents_at == timestamp(NOW + 1)
     assert "no earlier copy of the volume data was kept" in caplog.text
     assert not (copying.copied.parents[1] / "incoming").exists()
 
@@ -265,7 +265,7 @@ async def test_a_sender_that_stops_before_its_patches_completes_no_copy(copying:
     start = CopyTransfer.Start(volume="data", contents_at=timestamp(NOW))
     with pytest.raises(Unavailable, match="the sender stopped; the copy is as it was"):
         _ = [response async for response in transfer.receive(copying.copies, start, requests())]
-    assert not copying.copies.held()
+    assert not copying.copies.all_metadata()
     await copying.send()
 
 
@@ -285,11 +285,11 @@ async def test_containers_do_not_stay_frozen_for_a_slow_node(copying: Copying) -
     start, limits = CopyTransfer.Start(volume="data", generation=1), replace(copying.limits, max_frozen=600)
     made = await copy_round(start, copying.source, {"n2": copying.target()}, frozen, clock, limits=limits)
     assert str(made.problems["n2"]) == "node n2 did not take the last differences within 600 s"
-    assert not copying.copies.held()
+    assert not copying.copies.all_metadata()
     await copying.send()
 
 
 async def test_a_round_that_refuses_to_freeze_does_not_pass_for_a_copy(copying: Copying) -> None:
     start, limits = CopyTransfer.Start(volume="data", generation=1), replace(copying.limits, max_frozen=0)
     made = await copy_round(start, copying.source, {"n2": copying.target()}, pytest.fail, SystemClock(), limits=limits)
-    assert "would be frozen for about" in str(made.problems["n2"]) and not copying.copies.held()
+    assert "would be frozen for about" in str(made.problems["n2"]) and not copying.copies.all_metadata()

@@ -57,7 +57,7 @@ async def interrupt(copying: Copying, after: int, kept: int, directory: str = ""
     below = incoming(copying) / directory
     async with stalled(copying, after):
         await until(lambda: any(each.stat().st_size > kept for each in below.rglob(".table.*")))
-    async with copying.copies.hold("data"):
+    async with copying.copies.locked("data"):
         (part,) = incoming(copying).rglob(".table.*")
     return part
 
@@ -107,8 +107,8 @@ async def test_a_part_that_rsync_has_not_replaced_is_no_part_of_the_copy(copying
     copying.write("table", os.urandom(4 * MIB))
     await interrupt(copying, after=3 * MIB, kept=2 * MIB)
     start = CopyTransfer.Start(volume="data", generation=1, contents_at={"seconds": 1})
-    assert ((await copying.copies.begin(start)) / "table").stat().st_mtime == unfinished.UNVERIFIED
-    await copying.copies.finish(start)
+    assert ((await copying.copies.begin_pass(start)) / "table").stat().st_mtime == unfinished.UNVERIFIED
+    await copying.copies.finish_pass(start)
     assert not list(copying.copied.iterdir())
 
 
@@ -124,7 +124,7 @@ async def test_hard_links_that_a_power_cut_has_emptied_are_sent_again(copying: C
 
 async def test_a_failover_does_not_wait_for_the_pass_of_the_dead_primary(copying: Copying) -> None:
     copying.write("table", os.urandom(4 * MIB))
-    async with stalled(copying, MIB) as sending, copying.copies.hold("data", interrupt_after=0):
+    async with stalled(copying, MIB) as sending, copying.copies.locked("data", interrupt_after=0):
         with pytest.raises(Unavailable, match="interrupted"):
             await sending
 

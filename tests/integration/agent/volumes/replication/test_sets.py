@@ -86,7 +86,7 @@ class Pair:
         return made
 
     def copied(self) -> list[str]:
-        return [(self.service.copies.content(name) / "number").read_text() for name in NAMES]
+        return [(self.service.copies.complete_directory(name) / "number").read_text() for name in NAMES]
 
 
 @asynccontextmanager
@@ -117,7 +117,7 @@ async def test_one_freeze_gives_one_moment_and_a_failed_volume_keeps_the_previou
     async with serving(tmp_path) as pair:
         await pair.copy()
         assert pair.copied() == ["1", "1"]
-        files, rows = pair.service.copies.held()
+        files, rows = pair.service.copies.all_metadata()
         assert files.contents_at == rows.contents_at
 
         made = await pair.copy(failing="files")
@@ -152,7 +152,7 @@ async def test_a_receiver_that_stops_between_two_copies_completes_the_set_when_i
         await pair.copy()
         assert pair.copied() == [str(1 + exchanged), "1"]
         calls = count(exchanged)  # the first start fails in the same way
-        await CopyStore(tmp_path).recover()
+        await CopyStore(tmp_path).finish_interrupted_set()
         assert pair.copied() == [str(1 + exchanged), "1"]
-        await CopyStore(tmp_path).recover()
+        await CopyStore(tmp_path).finish_interrupted_set()
         assert pair.copied() == ["2", "2"]

@@ -145,7 +145,7 @@ def _connections(net):
 
 
 def _machine(loop):
-    touch = VolumeStore._touch
+    touch = VolumeStore._record_time_of_use
     yield from ((os, name, syncs.watched(lambda descriptor: None)) for name in ("fsync", "fdatasync"))
     yield os, "chown", lambda *arguments, **options: None
     yield os, "sched_getaffinity", lambda pid: {0, 1, 2, 3}
@@ -155,8 +155,8 @@ def _machine(loop):
     yield collector, "exempt_store", lambda: None
     yield submitting, "git_commit", lambda directory: ""
     # The kernel would stamp files with the real time.
-    yield VolumeStore, "_touch", lambda self, name, at=None: touch(self, name, at or loop.wall())
-    yield VolumeStore, "_written_at", VolumeStore._used_at
+    yield VolumeStore, "_record_time_of_use", lambda self, name, at=None: touch(self, name, at or loop.wall())
+    yield VolumeStore, "_estimate_last_use", VolumeStore._used_at
 
 
 def _lease_guard(world):

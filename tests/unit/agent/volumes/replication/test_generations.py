@@ -47,7 +47,7 @@ class Node:
         (self.place / "note").write_text(content)
 
     def receive(self, content: str, volume_id: str = "v1") -> None:
-        files = self.store.copies.content("data")
+        files = self.store.copies.complete_directory("data")
         files.mkdir(parents=True)
         (files / "note").write_text(content)
         about = About(volume="data", volume_id=volume_id, generation=1, contents_at=COPIED_AT)
@@ -67,7 +67,7 @@ def node(tmp_path: Path) -> Node:
 async def test_the_first_primary_node_keeps_what_it_has(node: Node) -> None:
     node.write("mine")
     assert await node.activate(volume(1)) == "mine"
-    assert [about.generation for about in node.store.own()] == [1]
+    assert [about.generation for about in node.store.metadata_of_own_volumes()] == [1]
     assert await node.activate(volume(1)) == "mine"
 
 
@@ -82,15 +82,15 @@ async def test_a_copy_becomes_the_volume_and_older_contents_are_kept_aside(
     assert await node.activate(volume(2, contents_at=COPIED_AT)) == "copy"
     (aside,) = node.store.path("data").parent.glob("data.before-*")
     assert (aside / "note").read_text() == "older"
-    assert not node.store.copies.held()
+    assert not node.store.copies.all_metadata()
     assert {found.spec.name for found in await node.store.listed(sizes=False)} == {"data", aside.name}
 
 
 async def test_an_interrupted_change_is_completed(node: Node) -> None:
     node.receive("copy")
-    node.store.replace("data", node.store.copies.content("data"))  # then the agent was killed
+    node.store.replace("data", node.store.copies.complete_directory("data"))  # then the agent was killed
     assert await node.activate(volume(2, contents_at=COPIED_AT)) == "copy"
-    assert [about.generation for about in node.store.own()] == [2]
+    assert [about.generation for about in node.store.metadata_of_own_volumes()] == [2]
 
 
 def disk_fills(monkeypatch: pytest.MonkeyPatch, syncs: int) -> None:
@@ -127,7 +127,7 @@ async def test_a_copy_that_was_set_aside_on_a_full_disk_no_longer_counts(
 @pytest.mark.virtual_time
 async def test_a_copy_does_not_become_the_volume_during_a_pass(node: Node) -> None:
     node.receive("copy")
-    async with node.store.copies.hold("data"):
+    async with node.store.copies.locked("data"):
         with pytest.raises(Unavailable, match="an earlier copy of the volume data is still in progress"):
             await node.activate(volume(2, contents_at=COPIED_AT))
     assert await node.activate(volume(2, contents_at=COPIED_AT)) == "copy"
@@ -156,27 +156,27 @@ async def test_a_container_never_begins_with_other_contents_than_expected(node: 
 
 def test_when_the_next_copy_is_due() -> None:
     wanted = volume(1)
-    assert ReplicationState().due(wanted) == -NEVER
-    assert ReplicationState(began=100.0, reached=frozenset({"n1"})).due(wanted) == 160.0
-    assert ReplicationState(began=100.0, reached=frozenset({"n1"}), problem="disk full").due(wanted) == 110.0
+    assert ReplicationState().next_round_at(wanted) == -NEVER
+    assert ReplicationState(began=100.0, reached=frozenset({"n1"})).next_round_at(wanted) == 160.0
+    assert ReplicationState(began=100.0, reached=frozenset({"n1"}), problem="disk full").next_round_at(wanted) == 110.0
     wanted.home.next_node_id = "n3"
-    assert ReplicationState(began=100.0, reached=frozenset({"n1"})).due(wanted) == -NEVER
+    assert ReplicationState(began=100.0, reached=frozenset({"n1"})).next_round_at(wanted) == -NEVER
     wanted.home.leaving_since.CopyFrom(COPIED_AT)
-    assert ReplicationState(began=100.0, reached=frozenset({"n1", "n3"})).due(wanted) == -NEVER
-    assert ReplicationState(reached=frozenset({"n1", "n3"}), settled=COPIED_AT).due(wanted) == NEVER
+    assert ReplicationState(began=100.0, reached=frozenset({"n1", "n3"})).next_round_at(wanted) == -NEVER
+    assert ReplicationState(reached=frozenset({"n1", "n3"}), settled=COPIED_AT).next_round_at(wanted) == NEVER
 
 
 def test_an_expensive_round_is_followed_by_a_rest() -> None:
     wanted, state = volume(1), ReplicationState(began=100.0, reached=frozenset({"n1"}))
     for seconds, due in ((9, 160), (50, 200), (1000, 1400), (40, 180)):
-        state.note_round(seconds)
-        assert (state.due(wanted), state.shortest_interval()) == (due, 0)
-    state.note_round(45)
+        state.record_round_duration(seconds)
+        assert (state.next_round_at(wanted), state.shortest_interval()) == (due, 0)
+    state.record_round_duration(45)
     assert state.shortest_interval() == 80
     state.problem = "the volume would be frozen for too long"
-    assert state.due(wanted) == 190
+    assert state.next_round_at(wanted) == 190
     state.problem, state.wanted_at = "", 101.0  # a backup waits
-    assert state.due(wanted) == -NEVER
+    assert state.next_round_at(wanted) == -NEVER
 
 
 def test_a_newer_copy_alone_is_reported_rarely() -> None:
@@ -226,7 +226,7 @@ async def test_a_copy_without_a_version_that_was_passed_over_is_superseded_volum
     node.receive("copy")
     await protect_copy(node.store, went_on, About(generation=went_on.home.generation), CLOCK)
     assert [note.read_text() for note in node.place.parent.glob("data.before-*/note")] == ["copy"] * kept
-    assert bool(node.store.copies.held()) != kept
+    assert bool(node.store.copies.all_metadata()) != kept
 
 
 @pytest.mark.parametrize("left", ["nothing", "the note", "an empty directory", "an older generation"])
@@ -240,7 +240,7 @@ async def test_a_primary_node_that_lost_the_contents_creates_no_empty_volume(nod
         shutil.rmtree(node.place)
     with pytest.raises(FailedPrecondition, match="is missing on this node"):
         await node.activate(volume(2, filled=True))
-    assert 2 not in [about.generation for about in node.store.own()]
+    assert 2 not in [about.generation for about in node.store.metadata_of_own_volumes()]
 
 
 @pytest.mark.parametrize("has_empty_note", [False, True])
@@ -249,7 +249,7 @@ async def test_files_without_a_note_are_the_volume_again(node: Node, has_empty_n
     if has_empty_note:
         node.place.with_name(".data.about").touch()
     assert await node.activate(volume(2, contents_at=timestamp(0.0), filled=True)) == "rescued"
-    assert [about.generation for about in node.store.own()] == [2]
+    assert [about.generation for about in node.store.metadata_of_own_volumes()] == [2]
 
 
 # ------------------------------------------------------------------------------------------------------------ versions
@@ -269,7 +269,7 @@ async def in_use(node: Node) -> About:
 def give_copy(node: Node, label: About) -> None:
     node.receive("copy")
     label.contents_at.CopyFrom(COPIED_AT)
-    write_about(node.store.copies.content("data").parent / "about", label)
+    write_about(node.store.copies.complete_directory("data").parent / "about", label)
 
 
 async def test_a_disk_from_an_older_image_never_overwrites_the_newer_copy(tmp_path: Path) -> None:
@@ -282,7 +282,7 @@ async def test_a_disk_from_an_older_image_never_overwrites_the_newer_copy(tmp_pa
     for _ in range(5):  # more rounds than the copy is ahead
         with pytest.raises(Conflict, match="has writes that the volume lacks"):
             await protect_copy(keeper.store, volume(1), await in_use(returned), CLOCK)
-    assert keeper.store.copies.held() and not list(keeper.place.parent.glob("data.before-*"))
+    assert keeper.store.copies.all_metadata() and not list(keeper.place.parent.glob("data.before-*"))
 
 
 async def test_a_newer_copy_that_the_operator_passed_over_is_superseded_volume(tmp_path: Path) -> None:
@@ -299,9 +299,9 @@ async def test_a_newer_copy_that_the_operator_passed_over_is_superseded_volume(t
 async def test_contents_of_a_release_get_a_version_and_stay_as_they_are(node: Node) -> None:
     node.write("mine")
     before = node.place.stat(), (node.place / "note").stat()
-    node.store.history.ensure("data")
-    (reported,) = node.store.contents()
-    assert volume_versions.has_version(reported) and not node.store.own()
+    node.store.history.ensure_version("data")
+    (reported,) = node.store.version_reports()
+    assert volume_versions.has_version(reported) and not node.store.metadata_of_own_volumes()
     assert (node.place.stat(), (node.place / "note").stat()) == before
 
 
@@ -312,7 +312,7 @@ async def test_contents_that_the_volume_has_left_take_no_writes_until_they_are_c
     note_successor(node.store, moved, "w1")
     node.store.swarm = SwarmHooks("n2", epoch=lambda: 7)  # a snapshot from before the move is restored
     await node.activate(volume(1, filled=True))
-    (left,) = node.store.contents()
+    (left,) = node.store.version_reports()
     assert volume_versions.is_left_behind(left) and left.successor.node_name == "w1"
     with pytest.raises(FailedPrecondition, match="has newer contents than those on this node"):
         await node.store.provide(STANDALONE, DATA, None)
@@ -324,7 +324,7 @@ async def test_contents_that_the_volume_has_left_take_no_writes_until_they_are_c
 def test_each_task_may_say_again_which_contents_the_volume_supersedes(node: Node) -> None:
     node.write("mine")
     history, theirs = node.store.history, types.Term(series=7, number=1)
-    history.ensure("data")
+    history.ensure_version("data")
     history.supersede("data", [theirs])
     first = history.read("data")
     history.supersede("data", [theirs])
@@ -336,7 +336,7 @@ async def test_new_files_do_not_inherit_the_version_of_deleted_ones(node: Node) 
     shutil.rmtree(node.place)
     await node.store.expected.discard("data")
     await node.store.provide("t2", DATA, None)
-    assert volume_versions.conflicts_with(node.store.contents()[0], copy)
+    assert volume_versions.conflicts_with(node.store.version_reports()[0], copy)
 
 
 async def test_a_single_writer_excludes_standalone_containers_until_it_stops(node: Node) -> None:
@@ -364,7 +364,7 @@ async def test_a_volume_that_returns_sets_the_old_contents_aside(
     node: Node, wrote_after_the_copy: bool, moves_and_restarts: int
 ) -> None:
     await in_use(node)
-    node.store.history.fork("data")  # the first branch is never dropped
+    node.store.history.start_new_branch("data")  # the first branch is never dropped
     node.store.history.advance_before_writes("data")
     await node.store.release("t1")
     returning = node.store.history.version_for_copy("data", in_use=wrote_after_the_copy)
@@ -382,7 +382,7 @@ async def test_replaced_contents_are_measured_once(node: Node) -> None:
     node.write("x" * 100_000)
     node.receive("copy")
     await node.activate(volume(2, contents_at=COPIED_AT))
-    sizes, used = ReplacedSizes(node.store), node.store.used()
-    await sizes.measure(sizes.fill_in(used, node.store.contents()))
-    assert not sizes.fill_in(used, node.store.contents())
+    sizes, used = ReplacedSizes(node.store), node.store.data_volumes()
+    await sizes.measure(sizes.fill_in_known_sizes(used, node.store.version_reports()))
+    assert not sizes.fill_in_known_sizes(used, node.store.version_reports())
     assert {each.name == "data": each.size_bytes // 100_000 for each in used} == {True: 0, False: 1}

@@ -26,7 +26,7 @@ def fill(directory: Path, draw: random.Random, depth: int = 3) -> None:
 
 
 def rest_of(walk: Walk) -> list[Piece]:
-    return [piece for batch in iter(walk.take, []) for piece in batch]
+    return [piece for batch in iter(walk.next_batch, []) for piece in batch]
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -126,7 +126,7 @@ def test_a_volume_in_use_is_reported_ahead_of_its_copies_while_a_round_begins(tm
     history.advance_before_writes("data")
     read = history.read("data")
     label = history.version_for_copy("data", in_use=True)
-    assert contains(history.reported("data", read, in_use=True).version, label.version)
+    assert contains(history.version_report("data", read, in_use=True).version, label.version)
 
 
 async def test_a_freeze_counts_even_if_it_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -137,11 +137,11 @@ async def test_a_freeze_counts_even_if_it_fails(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setattr(rounds, "copy_round", fail_while_frozen)
     primaries = await primary_of(volume(1, keeps_own=True), tmp_path)
     failed = asyncio.Event()
-    primaries.report = lambda: any(each.problem for each in primaries.held()) and failed.set()
+    primaries.report = lambda: any(each.problem for each in primaries.volume_reports()) and failed.set()
     running = asyncio.create_task(primaries.run())
     try:
         await asyncio.wait_for(failed.wait(), 10)
-        assert primaries.held()[0].HasField("froze")
+        assert primaries.volume_reports()[0].HasField("froze")
     finally:
         await cancel_and_wait(running)
 
@@ -268,14 +268,14 @@ async def test_a_failed_activation_is_repeated_only_after_a_pause(
     del data.copies[:]
     primaries = await primary_of(data, tmp_path)
     primaries.store.size = AsyncMock(return_value=0)
-    primaries.store.history.ensure("data")
+    primaries.store.history.ensure_version("data")
     Node(tmp_path).receive("copy")
     monkeypatch.setattr("os.fsync", Mock(side_effect=[OSError("the disk is broken")] * 2 + [None] * 100))
     running = asyncio.create_task(primaries.run())
     try:
         await asyncio.sleep(CHECK_INTERVAL / 2)
         assert caplog.text.count("the volume data cannot be copied yet") == 1
-        await until(primaries.mine)
+        await until(primaries.volumes_in_use_here)
     finally:
         await cancel_and_wait(running)
 
@@ -294,7 +294,7 @@ async def test_a_move_that_was_given_up_sends_no_more(tmp_path: Path, monkeypatc
         data.home.next_node_id = ""
         with pytest.raises(FailedPrecondition, match="the move was given up"):
             await pace(10)
-        assert primaries.held()[0].moved_bytes == 10
+        assert primaries.volume_reports()[0].moved_bytes == 10
     finally:
         await cancel_and_wait(running)
 
@@ -330,7 +330,7 @@ async def test_only_a_pass_that_delays_nothing_waits_for_a_silent_node(
     mirror = Mock(find=lambda *_: data, peers={id_: dispatcher.NodePeer(node_id=id_) for id_ in ("n2", "n3")})
     answers = AsyncMock(side_effect=lambda peer: peer.node_id in answering)
     sender = RoundSender(Mock(), Mock(), Mock(), lambda: mirror, Mock(), Mock(), answers, Mock(), Mock())
-    assert (await sender._why_not_wait(data, mirror.peers["n2"], ()) == "") == waits
+    assert (await sender._reason_to_abort(data, mirror.peers["n2"], ()) == "") == waits
 
 
 @pytest.mark.parametrize(("size", "users", "is_unused"), [(100, [], True), (100, ["t1"], False), (2 << 20, [], False)])
@@ -363,18 +363,18 @@ async def test_the_volumes_of_a_node_are_known_without_reading_their_files(tmp_p
     data = volume(1, keeps_own=True)
     primaries = await primary_of(data, tmp_path)
     store = primaries.store
-    assert not primaries.mine() and not store.users("data")
+    assert not primaries.volumes_in_use_here() and not store.users("data")
     await activate(store, data, "n2", primaries.clock)
     store.record_use("t1", "data", writes=True)
-    assert primaries.mine() == [data] and store.users("data") == ["t1"]
+    assert primaries.volumes_in_use_here() == [data] and store.users("data") == ["t1"]
     with (
         patch.object(Path, "open", side_effect=AssertionError),
         patch.object(Path, "read_bytes", side_effect=AssertionError),
     ):
-        assert primaries.mine() == [data] and store.users("data") == ["t1"]
+        assert primaries.volumes_in_use_here() == [data] and store.users("data") == ["t1"]
     store.stop_using("t1")
     await store.remove("data")
-    assert not primaries.mine() and not store.users("data")
+    assert not primaries.volumes_in_use_here() and not store.users("data")
 
 
 @pytest.mark.virtual_time

@@ -42,7 +42,9 @@ class Node:
         mirror = Mock(every=lambda _: self.volumes.values(), peers={"n1": dispatcher.NodePeer(address="127.0.0.1")})
         mirror.find.return_value = None
         freezer = Mock(
-            runtime=FakeRuntime(), frozen=lambda _: self.noted("freeze"), prepared=lambda *_: self.noted("before")
+            runtime=FakeRuntime(),
+            frozen=lambda _: self.noted("freeze"),
+            between_copy_commands=lambda *_: self.noted("before"),
         )
         clock = Mock(monotonic=asyncio.get_running_loop().time, wall=asyncio.get_running_loop().time)
         self.primaries = PrimaryVolumes(

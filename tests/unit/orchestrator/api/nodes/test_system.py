@@ -304,5 +304,5 @@ def test_a_node_alone_exchanges_no_packets() -> None:
 
 def test_copies_of_volumes_are_counted(run: Run, node: Node) -> None:
     for name in ("needed", "unused"):
-        node.host.volumes.copies.content(name).mkdir(parents=True)
+        node.host.volumes.copies.complete_directory(name).mkdir(parents=True)
     assert "Volume Copies: 2 1" in run("system", "df", "--format", "{{.Type}}: {{.TotalCount}} {{.Active}}")[1]

@@ -60,7 +60,7 @@ async def test_a_flipped_bit_is_repaired_and_the_copys_version_is_kept(pair: Pai
         (aside,) = pair.n2.set_aside()
         assert files_of(aside) == {"base/table": damaged}
         assert (result.found, result.differing, result.example) == (1, 0, "base/table")
-        assert [each.name for each in pair.n2.store.used() if each.differing_files] == [aside.name]
+        assert [each.name for each in pair.n2.store.data_volumes() if each.differing_files] == [aside.name]
 
 
 async def test_a_difference_is_reported_until_it_is_repaired(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -68,7 +68,7 @@ async def test_a_difference_is_reported_until_it_is_repaired(pair: Pair, monkeyp
         await pair.finished_since()
         rot(pair.copy / "note")
         with monkeypatch.context() as patch:
-            patch.setattr(receiver, "_shift_times", lambda *_: None)
+            patch.setattr(receiver, "_shift_mtimes", lambda *_: None)
             pair.volume.home.next_node_id = "n2"
             pair.changed()
             await until(lambda: "'note' still differs" in pair.n1.held().problem, timeout=60)
@@ -223,7 +223,7 @@ async def test_a_move_repairs_the_copy_first_although_a_file_is_busy(pair: Pair)
         await pair.move("n2")
         assert files_of(pair.n2.store.path("data")) == files_of(pair.source)
         assert [files_of(each) for each in pair.n2.set_aside()] == [{"note": b"oote"}]
-        assert [each.compared for each in pair.n1.store.contents()] == [True]
+        assert [each.compared for each in pair.n1.store.version_reports()] == [True]
 
 
 async def test_old_contents_count_as_compared_if_the_managers_end_the_move_before_its_last_round_returns(
@@ -247,7 +247,7 @@ async def test_old_contents_count_as_compared_if_the_managers_end_the_move_befor
         await until(lambda: pair.n1.held().compared_with == "n2", timeout=60)
         home.leaving_since.GetCurrentTime()
         pair.changed()
-        await until(lambda: any(each.compared for each in pair.n1.store.contents()))
+        await until(lambda: any(each.compared for each in pair.n1.store.version_reports()))
         assert home.node_id == "n2"
 
 
@@ -256,7 +256,7 @@ async def test_what_an_emergency_left_behind_is_compared_with_the_next_copy(
     pair: Pair, is_damaged: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     def is_compared() -> bool:
-        return any(each.compared for each in pair.n1.store.contents())
+        return any(each.compared for each in pair.n1.store.version_reports())
 
     async with pair.running():
         await pair.finished_since()

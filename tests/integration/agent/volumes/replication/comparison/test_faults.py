@@ -73,7 +73,7 @@ async def test_files_of_zeros_from_a_power_cut_are_found(
     pair: Pair, disks: list[Disk], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The fault: after a restart, the receiver trusts the files of an unfinished round."""
-    begin, upload = CopyStore.begin, os.urandom(200_000) + bytes(2)
+    begin, upload = CopyStore.begin_pass, os.urandom(200_000) + bytes(2)
 
     def trusting(self: CopyStore, start, *arguments, **options):
         self._trusted.add(start.volume)
@@ -83,7 +83,7 @@ async def test_files_of_zeros_from_a_power_cut_are_found(
         if disks[1].is_on:
             disks[1].cut(after_commit=True)
 
-    monkeypatch.setattr(CopyStore, "begin", trusting)
+    monkeypatch.setattr(CopyStore, "begin_pass", trusting)
     async with pair.running():
         await pair.finished_since()
         pair.write("upload.zip", upload)
