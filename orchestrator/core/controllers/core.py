@@ -4,8 +4,8 @@ A round looks at all services and nodes that changed since the last round. It ru
 the scheduler. Each works on the state that the previous one would lead to (`Snapshot.with_changes`). So a single transaction
 can create a service's first tasks, give them addresses and assign them to nodes.
 
-The core remembers which slots (`agenda`) and nodes (`NodeCache`) changed, and when to look at each service again. So it
-must be notified of every change (`touch`) before it decides on a snapshot that contains it.
+The core remembers what has changed, and when to look at each service again (`backlog`). So it must be
+notified of every change (`touch`) before it decides on a snapshot that contains it.
 
 If a service, node or step raises an exception, the round skips only that one, and a later round retries it (`Faults`).
 """
@@ -14,38 +14,26 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from swarm.specs.https.routes import route_secrets
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.specs.scheduling.modes import current_replicas
-from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_RUNNING,
-    AttachmentRequest,
-    Cluster,
-    ClusterSpec,
-    Network,
-    Node,
     Service,
-    ServiceRevision,
     Task,
-    Volume,
-    VolumePattern,
 )
 
 from orchestrator.core import allocator, scheduler
 from orchestrator.core.controllers.agenda import Agenda
+from orchestrator.core.controllers.backlog import Backlog, ChangeRecorder, quorum_service_ids
 from orchestrator.core.controllers.dependencies import awaited_service
 from orchestrator.core.controllers.leases import TaskLeases
 from orchestrator.core.controllers.losses import ReplacementBudget
-from orchestrator.core.controllers.mesh import keep_mesh, mesh_traits
+from orchestrator.core.controllers.mesh import keep_mesh
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.moves import SETTLE_DELAY, rebalance, rebalances_automatically
 from orchestrator.core.controllers.nodes import orphan_tasks
 from orchestrator.core.controllers.reaper import reap_service, reap_versions
 from orchestrator.core.controllers.services import reconcile_service
 from orchestrator.core.controllers.team_limits import renew_limits
-from orchestrator.core.controllers.volumes.evictions import may_affect_volume_moves
 from orchestrator.core.controllers.volumes.primaries import VOLUMES_STEP, VolumePrimaries
 from orchestrator.core.images.holders import ImageHolders
 from orchestrator.core.queries.pods import Pod, check_pod, pods_of
@@ -62,12 +50,8 @@ from orchestrator.core.store import (
 )
 from orchestrator.core.store.faults import STRICT, Faults, Guard
 from orchestrator.core.store.snapshot import apply_changes
-from orchestrator.core.store.states import is_ended, is_serving
-from orchestrator.core.store.task_table import SlotKey, slot_key
-from orchestrator.core.volumes.contents import may_conflict
 from orchestrator.core.volumes.discarding import discard_volumes
 from orchestrator.core.volumes.given_volumes import record_volumes_of_removed_tasks
-from orchestrator.core.volumes.homes import possible_users
 from orchestrator.core.volumes.left_directories import remember_directories
 
 MAX_ADDED = 200  # replicas of all services in one round; all other writes wait while its entry is applied
@@ -93,147 +77,35 @@ class ControlCore:
     image_holders: ImageHolders = field(default_factory=ImageHolders)
     node_cache: scheduler.NodeCache = field(default_factory=scheduler.NodeCache)
     faults: Faults = STRICT
-    _retry_at: float | None = None  # replaces the other times, because what is set aside is always due
-    _agendas: dict[str, Agenda] = field(default_factory=dict)  # by service
-    _services: set[str] = field(default_factory=set)  # the next round looks at these
-    _nodes: set[str] = field(default_factory=set)
-    _networks: bool = True
-    _attachments: bool = True  # standalone containers may lack an address
-    _versions: bool = True  # there may be unused old versions of secrets and configs
-    _discards: bool = True  # nodes may have anonymous volumes that they must remove
-    _placing_at: float | None = None  # when a waiting task may get another node
-    _team_limits: bool = True  # tasks may have outdated limits
-    _volumes_at: float | None = 0.0  # when to look at the primary nodes of volumes
-    _mesh_at: float | None = 0.0  # when to look at the mesh
+    backlog: Backlog = field(default_factory=Backlog)
+    _retry_at: float | None = None  # replaces the other times, because work that raised an exception is always due
     _waiting: set[str] = field(default_factory=set)  # services that lack a port or a virtual IP
     _dependent: dict[str, str] = field(default_factory=dict)  # waiting service → the first service that it awaits
     _pods: Mapping[str, Pod] = field(default_factory=dict)  # as in the last round
-    _rebalance_at: float | None = None  # when to check whether tasks should move
-    _service_wakes: dict[str, float] = field(default_factory=dict)
-    _node_wakes: dict[str, float] = field(default_factory=dict)
     _undecided: tuple[set[str], set[str], bool, bool] = field(default_factory=lambda: (set(), set(), False, False))
 
     def forget(self) -> None:
         """Drops all caches. The next round decides the same without them."""
-        self.node_cache, self._agendas = scheduler.NodeCache(self.node_cache.small), {}
+        self.node_cache, self.backlog.agendas = scheduler.NodeCache(self.node_cache.small), {}
         self.volume_primaries.at_rest.clear()
 
     def touch_all(self, snapshot: Snapshot) -> None:
         """Makes the next round look at everything. Needed for a new leader and after a resync of the watch."""
         self.forget()
-        self._services.update(snapshot.services.ids())
-        self._services.update(snapshot.tasks.service_ids())
-        self._nodes.update(snapshot.nodes.ids())
-        self._nodes.update(snapshot.tasks.node_ids())
-        self.task_leases.touch(self._nodes)
-        self._networks = self._versions = self._attachments = self._team_limits = self._discards = True
-        self._volumes_at = self._mesh_at = 0.0
+        self.backlog.touch_all(snapshot)
+        self.task_leases.touch(self.backlog.nodes)
         self.image_holders.touch_all()
 
     def touch(self, snapshot: Snapshot, changes: Iterable[ObjectChange]) -> None:
         """Records which services and nodes the next round has to look at."""
+        recorder = ChangeRecorder(
+            snapshot, self.backlog, self.node_cache, self.task_leases, self.volume_primaries, self.image_holders
+        )
         with self.faults.guard(STEP):
-            self._touch(snapshot, changes)
-            return
-        self.touch_all(snapshot)  # the round will find the cause
-
-    def _touch(self, snapshot: Snapshot, changes: Iterable[ObjectChange]) -> None:  # noqa: C901
-        nodes: set[str] = set()
-        for change in changes:
-            obj = change.old if change.new is None else change.new
-            self._touch_moves(change)
-            if isinstance(obj, Task):
-                self._touch_task(snapshot, change, obj)
-                continue
-            self.image_holders.touch(snapshot, change)
-            if _concerns_mesh(change):
-                self._mesh_at = 0.0
-                self._attachments |= bool(_attachments(change.new))  # they may wait for the node's key
-            if isinstance(obj, ServiceRevision):
-                self._services.add(obj.service_id)
-            self._versions |= bool(change.kind.versioned) or (change.kind is kinds.REVISION and change.new is None)
-            if change.kind is kinds.SERVICE:
-                self.task_leases.touch_writers()
-                self.node_cache.touch_claims(snapshot, change.id)
-                self._discards = True
-                self._touch_services([change.id, *_quorum_service_ids(snapshot, change.old)])
-                self._versions |= isinstance(change.old, Service) and any(route_secrets(change.old.spec.routes))
-            elif isinstance(obj, Network):
-                self._networks = True
-                if obj.spec.ingress:
-                    self._touch_services(snapshot.services.ids())
-            elif isinstance(obj, Volume | VolumePattern):
-                self._volumes_at = 0.0
-                self.volume_primaries.at_rest.discard(obj.spec.name)
-                self._touch_services(_ids_of_mounting_services(snapshot, obj.spec.name))
-            elif change.kind is kinds.NODE:
-                self.node_cache.touch(change.id)
-                self._attachments |= _attachments(change.old) != _attachments(change.new)
-                self._touch_contents(snapshot, change)
-                if _node_change_matters(change):
-                    nodes.add(change.id)
-            elif change.kind in (kinds.CLUSTER, kinds.TEAM) and _shared_settings(change.old) != _shared_settings(
-                change.new
-            ):
-                self.touch_all(snapshot)
-        if nodes:
-            self._touch_nodes(snapshot, nodes)
-
-    def _touch_moves(self, change: ObjectChange) -> None:
-        if may_affect_volume_moves(change, is_blocked=self.volume_primaries.is_blocked):
-            self._volumes_at = 0.0
-
-    def _touch_task(self, snapshot: Snapshot, change: ObjectChange, task: Task) -> None:
-        if task.lease:
-            self.task_leases.touch([task.node_id])
-        if is_ended(task):
-            self._discards |= any(each.name or each.set_aside_name for each in task.status.anonymous_volumes)
-        elif task.status.state == TASK_STATE_ASSIGNED:
-            self._discards |= any(each.taken_by for each in task.inherited)
-        if _has_only_started(snapshot, change):
-            self._services.add(task.service_id)
-        else:
-            self._touch_slot(task.service_id, slot_key(task))
-            self.node_cache.touch(task.node_id)
-
-    def _touch_contents(self, snapshot: Snapshot, change: ObjectChange) -> None:
-        """Makes the next round look at the volumes of a changed node, and at the services whose data may now
-        conflict."""
-        old, new = _volume_reports(change.old), _volume_reports(change.new)
-        self._discards |= old != new
-        if _node_change_matters(change):
-            self.volume_primaries.at_rest.clear()
-        if _node_change_matters(change) or old != new:
-            self._volumes_at = 0.0
-        for name in {name for name, *_ in old ^ new}:
-            self.volume_primaries.at_rest.discard(name)
-            if may_conflict(snapshot, name):
-                self._touch_services(_ids_of_mounting_services(snapshot, name))
-
-    def _touch_nodes(self, snapshot: Snapshot, node_ids: set[str]) -> None:
-        """Makes the next round look at these nodes and at the services that they affect.
-
-        Takes all nodes at once, because a thousand may fail together."""
-        self._nodes |= node_ids
-        self.task_leases.touch(node_ids)
-        self.task_leases.touch_writers()
-        following = [service.id for service in snapshot.services if mode_of(service).follows_nodes]
-        for node_id in node_ids:
-            for task in snapshot.tasks.on_node(node_id):
-                self._touch_slot(task.service_id, slot_key(task))
-            for service_id in following:
-                self._touch_slot(service_id, node_id)
-
-    def _touch_slot(self, service_id: str, key: SlotKey) -> None:
-        self._services.add(service_id)
-        if service_id in self._agendas:
-            self._agendas[service_id].wake(key)
-
-    def _touch_services(self, service_ids: Iterable[str]) -> None:
-        """Makes the next round look at all slots of these services."""
-        for service_id in service_ids:
-            self._services.add(service_id)
-            self._agendas.pop(service_id, None)
+            recorder.record_changes(changes)
+            if not recorder.affects_everything:
+                return
+        self.touch_all(snapshot)  # also after an exception, whose cause the round will find
 
     def effort(self, snapshot: Snapshot, now: float) -> int:
         """Roughly how many objects the next round will look at."""
@@ -243,17 +115,17 @@ class ControlCore:
         return snapshot.size()
 
     def _effort(self, snapshot: Snapshot, now: float) -> int:
-        services = self._services | _due_ids(self._service_wakes, now)
+        services = self.backlog.due_service_ids(now)
         specs = sum(each.ByteSize() for each in filter(None, map(snapshot.services.get, services)))
         overhead = SLOTS_PER_SERVICE * len(services) + specs // SPEC_BYTES_PER_SLOT
-        unusual = earliest([self._rebalance_at, self._volumes_at])
-        if self._dependent or self._networks or (unusual is not None and unusual <= now):
+        unusual = earliest([self.backlog.rebalance_at, self.backlog.volumes_at])
+        if self._dependent or self.backlog.networks or (unusual is not None and unusual <= now):
             return overhead + snapshot.size()
-        slots = sum((self._agendas.get(id_) or Agenda()).size(snapshot, id_) for id_ in services)
-        fresh = filter(None, map(snapshot.services.get, services - self._agendas.keys()))
+        slots = sum((self.backlog.agendas.get(id_) or Agenda()).size(snapshot, id_) for id_ in services)
+        fresh = filter(None, map(snapshot.services.get, services - self.backlog.agendas.keys()))
         slots += len(snapshot.nodes) * sum(mode_of(service).follows_nodes for service in fresh)
         unplaced = snapshot.tasks.unplaced_count()
-        return overhead + slots + len(self._nodes) + unplaced + self.node_cache.effort(snapshot)
+        return overhead + slots + len(self.backlog.nodes) + unplaced + self.node_cache.effort(snapshot)
 
     def decide(self, snapshot: Snapshot, now: float, steady: float) -> Decision:
         """Decides one round. `now` is the wall-clock time, `steady` the monotonic time.
@@ -262,19 +134,19 @@ class ControlCore:
         commit fails."""
         if renewed := self._renew_limits(snapshot):  # alone, because the other steps change the same tasks
             return Decision(renewed, now)
-        services = self._with_related(snapshot, self._services | _due_ids(self._service_wakes, now))
+        services = self._with_related(snapshot, self.backlog.due_service_ids(now))
         if dependent := {waiting for waiting, awaited in self._dependent.items() if awaited in services}:
             services |= self._with_related(snapshot, dependent)
-        nodes = self._nodes | _due_ids(self._node_wakes, now)
-        networks, versions = self._networks, self._versions
+        nodes = self.backlog.due_node_ids(now)
+        networks, versions = self.backlog.networks, self.backlog.versions
         self._undecided = (services | self._waiting, nodes, networks, versions)
-        self._services, self._nodes, self._networks = set(), set(), False
+        self.backlog.services, self.backlog.nodes, self.backlog.networks = set(), set(), False
 
         moved = [*self._move_volumes(snapshot, now, steady), *self._update_leases(snapshot, now, steady)]
         if moved:
             snapshot, effects = apply_changes(snapshot, moved, None)
             self.touch(snapshot, effects)
-            services |= self._with_related(snapshot, self._services)
+            services |= self._with_related(snapshot, self.backlog.services)
         snapshot, discarded = _apply_parts(
             snapshot, self._discard_volumes(snapshot, now) | self._leave(snapshot, services)
         )
@@ -283,17 +155,17 @@ class ControlCore:
         provisional, moves = _apply_parts(provisional, self._rebalance(provisional, now, nodes_changed=bool(nodes)))
         changes = [*controlled, *moves]
         pending: list[Task] = []
-        if services or networks or self._attachments or self._waiting or provisional.tasks.unplaced_count():
+        if services or networks or self.backlog.attachments or self._waiting or provisional.tasks.unplaced_count():
             looked_at = set(provisional.services.ids()) if networks else services | self._waiting
             provisional, allocated, pending = self._allocate(provisional, looked_at, now)
             changes += allocated
-        self._placing_at = None
+        self.backlog.placing_at = None
         if provisional.tasks.unplaced_count():
             self.node_cache.touch_decided(snapshot, changes)
             if begun := self.volume_primaries.begin_moves_for_new_tasks(provisional, now, self.faults, self.new_id):
                 provisional, changes = provisional.with_changes(begun), [*changes, *begun]
             placed = scheduler.step(provisional, now, self.node_cache, pending, self.faults)
-            changes, self._placing_at = [*changes, *placed.changes], placed.wake_at
+            changes, self.backlog.placing_at = [*changes, *placed.changes], placed.wake_at
         with self.faults.guard("the keeper of images"):
             changes += self.image_holders.step(snapshot, now)
         with self.faults.guard(VOLUMES_STEP):
@@ -309,29 +181,29 @@ class ControlCore:
         self.faults.end_round()
         self._retry_at = now + RETRY_DELAY if self.faults.found else None
         for fault in self.faults.found:
-            self._attachments = True
+            self.backlog.attachments = True
             if fault.kind is kinds.SERVICE:
-                self._service_wakes[fault.id] = now
+                self.backlog.service_wakes[fault.id] = now
             elif fault.kind is kinds.NODE:
-                self._node_wakes[fault.id] = now
+                self.backlog.node_wakes[fault.id] = now
                 self.node_cache.touch(fault.id)
             else:
-                self._volumes_at = now
+                self.backlog.volumes_at = now
                 self.image_holders.touch_all()
 
     def _renew_limits(self, snapshot: Snapshot) -> tuple[Change, ...]:
-        if self._team_limits:
+        if self.backlog.team_limits:
             with self.faults.guard("the controller of teams' limits"):
                 if renewed := tuple(renew_limits(snapshot)):
                     return renewed
-                self._team_limits = False
+                self.backlog.team_limits = False
         return ()
 
     def _move_volumes(self, snapshot: Snapshot, now: float, steady: float) -> Sequence[Change]:
-        if self._volumes_at is not None and self._volumes_at <= now:
+        if self.backlog.volumes_at is not None and self.backlog.volumes_at <= now:
             with self.faults.guard(VOLUMES_STEP):
                 primaries = self.volume_primaries.step(snapshot, now, steady, self.faults, self.new_id)
-                self._volumes_at = primaries.wake_at
+                self.backlog.volumes_at = primaries.wake_at
                 return primaries.changes
         return ()
 
@@ -342,9 +214,9 @@ class ControlCore:
 
     def _discard_volumes(self, snapshot: Snapshot, now: float) -> _Parts:
         parts: _Parts = {}
-        if self._discards:
+        if self.backlog.discards:
             with (guard := self.faults.guard(VOLUMES_STEP)):
-                parts[guard], self._discards = list(discard_volumes(snapshot, now)), False
+                parts[guard], self.backlog.discards = list(discard_volumes(snapshot, now)), False
         return parts
 
     def _leave(self, snapshot: Snapshot, services: Iterable[str]) -> _Parts:
@@ -355,19 +227,19 @@ class ControlCore:
 
     def _reap_versions(self, snapshot: Snapshot) -> _Parts:
         parts: _Parts = {}
-        if self._versions:
+        if self.backlog.versions:
             with (guard := self.faults.guard("the reaper of secrets and configs")):
-                parts[guard], self._versions = reap_versions(snapshot), False
+                parts[guard], self.backlog.versions = reap_versions(snapshot), False
         return parts
 
     def _rebalance(self, snapshot: Snapshot, now: float, *, nodes_changed: bool) -> _Parts:
         parts: _Parts = {}
         with (guard := self.faults.guard("rebalancing")):
             if nodes_changed and any(map(rebalances_automatically, snapshot.services)):
-                self._rebalance_at = now + SETTLE_DELAY
-            elif self._rebalance_at is not None and self._rebalance_at <= now:
+                self.backlog.rebalance_at = now + SETTLE_DELAY
+            elif self.backlog.rebalance_at is not None and self.backlog.rebalance_at <= now:
                 moves = rebalance(snapshot, now, self.new_id)
-                parts[guard], self._rebalance_at = moves.changes, moves.wake_at
+                parts[guard], self.backlog.rebalance_at = moves.changes, moves.wake_at
         return parts
 
     def _allocate(
@@ -376,7 +248,7 @@ class ControlCore:
         """Runs the allocator. Returns the resulting snapshot, the changes, and the tasks that have become PENDING.
 
         The returned snapshot still has these tasks as NEW."""
-        self._attachments = False
+        self.backlog.attachments = False
         changes = allocator.step(snapshot, services, now, self.rotation, self.faults).changes
         # The scheduler takes the tasks as they are. Indexing them once more would cost a fifth of the round.
         updates = [each for each in changes if isinstance(each, Update)]
@@ -392,7 +264,7 @@ class ControlCore:
     def _with_related(self, snapshot: Snapshot, services: set[str]) -> set[str]:
         """These service ids, plus those of all services in the same pod or quorum."""
         services = self._with_pods(snapshot, services)
-        peers = {peer for id_ in services for peer in _quorum_service_ids(snapshot, snapshot.services.get(id_))}
+        peers = {peer for id_ in services for peer in quorum_service_ids(snapshot, snapshot.services.get(id_))}
         return services if peers <= services else self._with_pods(snapshot, services | peers)
 
     def _with_pods(self, snapshot: Snapshot, services: set[str]) -> set[str]:
@@ -400,7 +272,7 @@ class ControlCore:
         pod."""
         before, self._pods = self._pods, pods_of(snapshot)
         if before is not self._pods:
-            self._touch_services(changed := before.keys() ^ self._pods.keys())
+            self.backlog.touch_services(changed := before.keys() ^ self._pods.keys())
             services = services | changed
         pods = (pod for known in (before, self._pods) for pod in map(known.get, services) if pod is not None)
         return services | {service.id for pod in pods for service in pod.services}
@@ -408,34 +280,26 @@ class ControlCore:
     def again(self) -> None:
         """Makes the next round repeat the last one, whose changes were not committed."""
         services, nodes, networks, versions = self._undecided
-        self._touch_services(services)
+        self.backlog.touch_services(services)
         self.node_cache = scheduler.NodeCache(self.node_cache.small)
-        self._nodes |= nodes
-        self._networks |= networks
-        self._versions |= versions
-        self._attachments = self._discards = True
-        self._volumes_at = self._mesh_at = 0.0
+        self.backlog.nodes |= nodes
+        self.backlog.networks |= networks
+        self.backlog.versions |= versions
+        self.backlog.attachments = self.backlog.discards = True
+        self.backlog.volumes_at = self.backlog.mesh_at = 0.0
         self.image_holders.touch_all()
 
     def wake_at(self) -> float | None:
         """The wall-clock time at which the next round is due even if nothing changes."""
-        others = (
-            self._rebalance_at,
-            self._placing_at,
-            self._volumes_at,
-            self._mesh_at,
-            self.image_holders.wake_at(),
-            self.task_leases.wake_at(),
-        )
-        at = earliest([*self._service_wakes.values(), *self._node_wakes.values(), *others])
+        at = earliest([self.backlog.next_due_at(), self.image_holders.wake_at(), self.task_leases.wake_at()])
         return at if self._retry_at is None else self._retry_at
 
     def _keep_mesh(self, snapshot: Snapshot, now: float) -> _Parts:
         parts: _Parts = {}
-        if self._mesh_at is not None and self._mesh_at <= now:
+        if self.backlog.mesh_at is not None and self.backlog.mesh_at <= now:
             with (guard := self.faults.guard("the controller of encryption keys")):
                 decision = keep_mesh(snapshot, now)
-                parts[guard], self._mesh_at = decision.changes, decision.wake_at
+                parts[guard], self.backlog.mesh_at = decision.changes, decision.wake_at
         return parts
 
     def _run_controllers(self, snapshot: Snapshot, services: set[str], nodes: set[str], now: float) -> _Parts:
@@ -445,13 +309,13 @@ class ControlCore:
             with (guard := self.faults.guard(STEP, kinds.NODE, node_id)):
                 decision = orphan_tasks(snapshot, node_id, now)
                 parts[guard] = decision.changes
-                _set_wake_time(self._node_wakes, node_id, decision.wake_at)
+                _set_wake_time(self.backlog.node_wakes, node_id, decision.wake_at)
         room, of_members = MAX_ADDED, snapshot  # a member must see what this round has decided for the others
         for service_id in sorted(services, key=lambda id_: (self._is_large(snapshot, id_), id_)):
             if not room:
-                self._services.add(service_id)  # it may lack replicas, and no event would trigger another round
+                self.backlog.services.add(service_id)  # it may lack replicas, and no event would trigger another round
             with (guard := self.faults.guard(STEP, kinds.SERVICE, service_id)):
-                has_peers = len(_quorum_service_ids(snapshot, snapshot.services.get(service_id))) > 1
+                has_peers = len(quorum_service_ids(snapshot, snapshot.services.get(service_id))) > 1
                 parts[guard] = self._control_service(of_members if has_peers else snapshot, service_id, now, room)
                 if has_peers and parts[guard]:
                     of_members = of_members.with_changes(parts[guard])
@@ -459,7 +323,7 @@ class ControlCore:
         return parts
 
     def _control_service(self, snapshot: Snapshot, service_id: str, now: float, room: int) -> Sequence[Change]:
-        agenda, service = self._agendas.pop(service_id, None) or Agenda(), snapshot.services.get(service_id)
+        agenda, service = self.backlog.agendas.pop(service_id, None) or Agenda(), snapshot.services.get(service_id)
         if service is None or service.removing:  # this reads no spec, so a service that is set aside can be removed
             decision = reap_service(snapshot, service_id, agenda.take(snapshot, service_id))
         else:
@@ -467,9 +331,9 @@ class ControlCore:
             decision = reconcile_service(
                 snapshot, service_id, now, agenda, new_id=self.new_id, budget=self.budget, room=room
             )
-        _set_wake_time(self._service_wakes, service_id, decision.wake_at)
+        _set_wake_time(self.backlog.service_wakes, service_id, decision.wake_at)
         if service is not None and (service.removing or self._skips_idle_slots(service)):
-            self._agendas[service_id] = agenda
+            self.backlog.agendas[service_id] = agenda
         self._dependent.pop(service_id, None)
         if service is not None and (awaited := awaited_service(snapshot, service, now)):
             self._dependent[service_id] = awaited.id
@@ -490,31 +354,6 @@ class ControlCore:
         The slots of pods, quorums and ordered services depend on other slots."""
         is_alone = service.id not in self._pods and not service.spec.ordered and not quorum_of(service.spec)
         return mode_of(service).skips_idle_slots and is_alone
-
-
-def _quorum_service_ids(snapshot: Snapshot, service: object) -> list[str]:
-    """The ids of all services in this service's quorum, its own included. Empty if it belongs to no quorum."""
-    quorum = quorum_of(service.spec) if isinstance(service, Service) else None
-    return [each.id for each in snapshot.services.in_quorum(quorum)] if quorum else []
-
-
-def _has_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:
-    """Whether a task that is alone in its slot has started to serve, while its service has no update.
-
-    Such a change need not wake the slot, and does not alter what the scheduler has counted for the node. In a large
-    deployment, every second change is of this kind."""
-    old, new = change.old, change.new
-    if not isinstance(old, Task) or not isinstance(new, Task):
-        return False
-    service = snapshot.services.get(new.service_id)
-    return (
-        TASK_STATE_ASSIGNED <= old.status.state < TASK_STATE_RUNNING
-        and is_serving(new)
-        and old.desired_state == new.desired_state
-        and service is not None
-        and not service.update_status.state
-        and len(snapshot.tasks.in_slot(service.id, slot_key(new))) == 1
-    )
 
 
 def _apply_parts(snapshot: Snapshot, parts: _Parts) -> tuple[Snapshot, list[Change]]:
@@ -540,68 +379,8 @@ def _commit_order(change: Change) -> int:
     return 1 + isinstance(change.object, Task) if isinstance(change, Create | Update) else 0
 
 
-def _due_ids(wakes: dict[str, float], now: float) -> set[str]:
-    return {key for key, at in wakes.items() if at <= now}
-
-
 def _set_wake_time(wakes: dict[str, float], key: str, at: float | None) -> None:
     if at is None:
         wakes.pop(key, None)
     else:
         wakes[key] = at
-
-
-def _node_change_matters(change: ObjectChange) -> bool:
-    """Whether a change of a node can affect decisions: its state, availability, role, labels, platform or drivers differ."""
-    return _scheduling_attributes(change.old) != _scheduling_attributes(change.new)
-
-
-def _concerns_mesh(change: ObjectChange) -> bool:
-    return change.kind in (kinds.CLUSTER, kinds.NETWORK) or mesh_traits(change.old) != mesh_traits(change.new)
-
-
-def _attachments(obj: object) -> Sequence[AttachmentRequest]:
-    return obj.description.attachments if isinstance(obj, Node) else ()
-
-
-def _volume_reports(obj: object) -> set[tuple[str, bytes, bool]]:
-    """A node's reports about its volumes.
-
-    Each entry has the volume's name, the serialized report, and whether `Node.given` lists the volume."""
-    if not isinstance(obj, Node):
-        return set()
-    description, given = obj.description, set(obj.given.names)
-    reports = description.volumes, description.used_volumes, description.contents
-    return {(each.name, each.SerializeToString(), each.name in given) for kind in reports for each in kind}
-
-
-def _ids_of_mounting_services(snapshot: Snapshot, volume: str) -> Iterable[str]:
-    """The ids of the services that may mount the volume of this name."""
-    return [service.id for service in possible_users(snapshot, volume)]
-
-
-def _shared_settings(obj: object) -> ClusterSpec | TeamSpec | None:
-    """Settings that concern many services, for example the task history limit or the constraints of a team."""
-    return obj.spec if isinstance(obj, Cluster | Team) else None
-
-
-def _scheduling_attributes(obj: object) -> Sequence[object] | None:
-    if not isinstance(obj, Node):
-        return None
-    description = obj.description
-    return (
-        obj.status.state,
-        obj.status.HasField("unfit"),
-        obj.status.cause,
-        obj.status.epoch,
-        obj.spec.availability,
-        description.shutting_down,
-        obj.role,
-        obj.spec.desired_role,
-        dict(obj.spec.labels),
-        dict(description.engine_labels),
-        description.os,
-        description.architecture,
-        description.hostname,
-        list(description.volume_drivers),
-    )

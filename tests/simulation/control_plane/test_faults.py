@@ -7,7 +7,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.allocator.step import _Allocation
-from orchestrator.core.controllers import core
+from orchestrator.core.controllers import backlog, core
 from orchestrator.core.controllers.volumes import primaries
 from orchestrator.core.queries import pods
 from orchestrator.core.scheduler import node_cache
@@ -42,7 +42,8 @@ def controller(patch: pytest.MonkeyPatch, bad: str) -> None:
 
 def mode(patch: pytest.MonkeyPatch, bad: str) -> None:
     """The core also asks for it between rounds."""
-    raising(patch, core, "mode_of", lambda service: service.id == bad)
+    for module in (core, backlog):
+        raising(patch, module, "mode_of", lambda service: service.id == bad)
 
 
 def refused_change(patch: pytest.MonkeyPatch, bad: str) -> None:

@@ -59,6 +59,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.api.services.requests import set_stopped
 from orchestrator.core.controllers import ControlCore
+from orchestrator.core.controllers.backlog import Backlog
 from orchestrator.core.objects import plain
 from orchestrator.core.scheduler.node_cache import SMALL, NodeCache
 from orchestrator.core.services import changes as services
@@ -202,6 +203,7 @@ class World:
         """A round of the core. It must decide the same as a core that looks at all slots and counts all nodes from scratch."""
         drawn = self.rng.getstate()
         twin = ControlCore(**{name: copy.copy(part) for name, part in vars(self.core).items()})
+        twin.backlog = Backlog(**{name: copy.copy(part) for name, part in vars(self.core.backlog).items()})
         memory = twin.rotation, twin.volume_primaries, twin.task_leases
         twin.rotation, twin.volume_primaries, twin.task_leases = pickle.loads(pickle.dumps(memory))
         twin.forget()
