@@ -28,6 +28,8 @@ from orchestrator.core.store.task_table import SlotKey
 @acyclic
 @dataclass
 class Agenda:
+    """Tracks which slots of one service the control loop must look at, and which are idle and can be skipped."""
+
     idle: set[SlotKey] = field(default_factory=set)
     _open: set[SlotKey] = field(default_factory=set)
     _outdated: list[Any] = field(default_factory=list)  # the sorted keys of the idle slots that have an old spec
@@ -35,6 +37,7 @@ class Agenda:
     _any_wanted: bool | None = None  # in the last round; None before the first
 
     def wake(self, key: SlotKey) -> None:
+        """Makes the next round reconcile this slot."""
         self._open.add(key)
         if key in self.idle:
             self.idle.remove(key)
@@ -73,9 +76,9 @@ class Agenda:
         self._open.update(slot.key for slot in slots)
 
     def put_back(self, view: ServiceView, slots: Iterable[Slot], limiter: HandoverLimiter) -> None:
-        """Finishes a round that reconciled `slots`: marks those that need no more work as idle, and reopens the others.
+        """Finishes a round that reconciled `slots`. Those that need no more work become idle, and later rounds skip them.
 
-        Only the slots that the service keeps (`limiter.slots`) can become idle."""
+        The next round reconciles the others again. Only slots that the service keeps (`limiter.slots`) can become idle."""
         for slot in limiter.slots:
             if (
                 not needs_no_action(view, slot)

@@ -47,15 +47,18 @@ class Evidence(NamedTuple):
     condition: Condition
     before: History  # up to the start of the change
     lately: History
-    problem: str = ""  # why its figures are missing
+    problem: str = ""  # why its metrics are missing
 
 
 def change_started_at(service: Service) -> float:
+    """The wall-clock time at which the service's canary began, or else its update."""
     return seconds_of((service.canary if service.HasField("canary") else service.update_status).started_at)
 
 
 def sampled_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
-    """The new tasks whose scrapes the verdict waits for: the oldest and the newest ones, at most MAX_SAMPLED in all."""
+    """The new tasks that Prometheus must scrape before the update can pass.
+
+    These are the oldest task and the newest ones, at most MAX_SAMPLED in all."""
     revision_id = service.canary.revision_id or service.revision_id
     new = (task for task in scraped_tasks(snapshot, service) if task.revision_id == revision_id)
     tasks = sorted(new, key=lambda task: task.meta.created_index)
@@ -97,6 +100,9 @@ def judge_by_alerts(
 
 
 def with_verdict(service: Service, *, failure: str = "", unjudged: Collection[str] = ()) -> Service:
+    """A copy of the service that records why alerts failed its update or canary, or why they could not judge it.
+
+    Without `failure`, the change has passed."""
     changed = copy_of(service)
     watch = watch_of(changed)
     watch.verdict.failure, watch.unjudged = failure, "; ".join(unjudged)
@@ -104,13 +110,14 @@ def with_verdict(service: Service, *, failure: str = "", unjudged: Collection[st
 
 
 def _scrape_times(snapshot: Snapshot, service: Service, scraped: Mapping[str, float]) -> list[float]:
-    """When Prometheus had two samples that each new task may have influenced. Infinite for a task that lacks them."""
+    """For each new task, the time by which Prometheus had scraped twice since that task started.
+
+    The time is infinite if that has not happened yet."""
     tasks = sampled_tasks(snapshot, service)
     if has_scrape_label(service):
         return [scraped.get(task.id, inf) for task in tasks] or [inf]
-    return [seconds_of(task.status.recorded_at) + 2 * SCRAPE_INTERVAL for task in tasks] or [
-        inf
-    ]  # others export the figures
+    # Other services export the metrics, so assume that they are scraped on time.
+    return [seconds_of(task.status.recorded_at) + 2 * SCRAPE_INTERVAL for task in tasks] or [inf]
 
 
 def _earlier_attempts(snapshot: Snapshot, service: Service) -> list[Task]:
@@ -156,6 +163,9 @@ def _have_alerts_stayed_quiet(judging: Sequence[Evidence], since: float) -> bool
 
 
 def _may_have_caused_alert(snapshot: Snapshot, service: Service) -> bool:
+    """Whether a firing alert of the stack may fail this service's change.
+
+    A database may be unable to roll back, so it is blamed only if all changing services are databases."""
     watched = (
         each for each in services_in_same_stack(snapshot, service) if _is_watched_or_failed(snapshot, each, service)
     )

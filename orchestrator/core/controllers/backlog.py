@@ -217,16 +217,18 @@ def _due_ids(wakes: dict[str, float], now: float) -> set[str]:
 
 
 def quorum_service_ids(snapshot: Snapshot, service: object) -> list[str]:
-    """The ids of all services in this service's quorum, its own included. Empty if it belongs to no quorum."""
+    """The ids of all services whose tasks form one quorum with this service's, such as an etcd cluster.
+
+    The result includes the service itself. Empty if it belongs to no quorum."""
     quorum = quorum_of(service.spec) if isinstance(service, Service) else None
     return [each.id for each in snapshot.services.in_quorum(quorum)] if quorum else []
 
 
 def _has_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:
-    """Whether a task that is alone in its slot has started to serve, while its service has no update.
+    """Whether a task that is alone in its slot has merely begun to serve, while its service has no update.
 
-    Such a change need not wake the slot, and does not alter what the scheduler has counted for the node. In a large
-    deployment, every second change is of this kind."""
+    The next round can then skip the slot, and the scheduler need not count the node again. In a large deployment, every
+    second change is of this kind."""
     old, new = change.old, change.new
     if not isinstance(old, Task) or not isinstance(new, Task):
         return False

@@ -1,4 +1,4 @@
-"""Runs the canary of a service: tasks of a new revision in slots of their own, beside the service's replicas.
+"""Runs the canary of a service: extra tasks that try a new revision in slots of their own, beside the replicas.
 
 The controllers treat a canary like a second service whose update never ends (`canary_state`). So its tasks are restarted and
 moved like all others, and fail like the new tasks of an update. After `service promote` they serve until the update ends.
@@ -88,7 +88,7 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
 
 
 def _await_alert_verdict(view: ServiceView) -> Decision:
-    """Begins or continues the wait for the verdict of the stack's alerts, once all tasks of the canary serve."""
+    """Begins or continues the wait until the stack's alerts pass or fail the canary. All its tasks must be serving."""
     changed = copy_of(view.service)
     deadline = await_verdict(view.snapshot, changed, view.now)
     return Decision(() if changed == view.service else (Update(changed),), deadline)

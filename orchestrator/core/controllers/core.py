@@ -55,7 +55,7 @@ from orchestrator.core.volumes.given_volumes import record_volumes_of_removed_ta
 from orchestrator.core.volumes.left_directories import remember_directories
 
 MAX_ADDED = 200  # replicas of all services in one round; all other writes wait while its entry is applied
-RETRY_DELAY = 1.0  # seconds between two rounds without events, while something is set aside
+RETRY_DELAY = 1.0  # seconds between two rounds without events, while an object raises exceptions
 SLOTS_PER_SERVICE = 10  # a service costs a round about as much as so many slots
 SPEC_BYTES_PER_SLOT = 64  # so many bytes of a service's spec cost a round about as much as one slot
 STEP = "the controller"
@@ -82,15 +82,18 @@ class ControlCore:
     _waiting: set[str] = field(default_factory=set)  # services that lack a port or a virtual IP
     _dependent: dict[str, str] = field(default_factory=dict)  # waiting service → the first service that it awaits
     _pods: Mapping[str, Pod] = field(default_factory=dict)  # as in the last round
+    # The services, nodes, `networks` and `versions` that the last round took from the backlog.
     _undecided: tuple[set[str], set[str], bool, bool] = field(default_factory=lambda: (set(), set(), False, False))
 
     def forget(self) -> None:
-        """Drops all caches. The next round decides the same without them."""
+        """Drops the caches of nodes, idle slots and settled volumes. The next round decides the same, only more slowly."""
         self.node_cache, self.backlog.agendas = scheduler.NodeCache(self.node_cache.small), {}
         self.volume_primaries.at_rest.clear()
 
     def touch_all(self, snapshot: Snapshot) -> None:
-        """Makes the next round look at everything. Needed for a new leader and after a resync of the watch."""
+        """Makes the next round look at every service, node and volume.
+
+        Call this on a new leader, and if the watch on the store has missed changes."""
         self.forget()
         self.backlog.touch_all(snapshot)
         self.task_leases.touch(self.backlog.nodes)
@@ -108,7 +111,7 @@ class ControlCore:
         self.touch_all(snapshot)  # also after an exception, whose cause the round will find
 
     def effort(self, snapshot: Snapshot, now: float) -> int:
-        """Roughly how many objects the next round will look at."""
+        """Roughly how many objects the next round will look at. The loop decides a large round on a thread."""
         if not self.faults.found:
             with self.faults.guard(STEP):
                 return self._effort(snapshot, now)
@@ -220,6 +223,7 @@ class ControlCore:
         return parts
 
     def _leave(self, snapshot: Snapshot, services: Iterable[str]) -> _Parts:
+        """Records the host directories of removed services, so that the services that replace them find those nodes."""
         parts: _Parts = {}
         with (guard := self.faults.guard("the record of directories")):
             parts[guard] = list(remember_directories(snapshot, services))
@@ -268,8 +272,9 @@ class ControlCore:
         return services if peers <= services else self._with_pods(snapshot, services | peers)
 
     def _with_pods(self, snapshot: Snapshot, services: set[str]) -> set[str]:
-        """These service ids, plus those of all services in the same pod, and of services that have joined or left a
-        pod."""
+        """These service ids, plus those of the other services in their pods.
+
+        A pod is a service and its sidecars. Services that have just joined or left a pod are added too."""
         before, self._pods = self._pods, pods_of(snapshot)
         if before is not self._pods:
             self.backlog.touch_services(changed := before.keys() ^ self._pods.keys())
@@ -324,7 +329,7 @@ class ControlCore:
 
     def _control_service(self, snapshot: Snapshot, service_id: str, now: float, room: int) -> Sequence[Change]:
         agenda, service = self.backlog.agendas.pop(service_id, None) or Agenda(), snapshot.services.get(service_id)
-        if service is None or service.removing:  # this reads no spec, so a service that is set aside can be removed
+        if service is None or service.removing:  # this reads no spec, so a service whose spec raises can be removed
             decision = reap_service(snapshot, service_id, agenda.take(snapshot, service_id))
         else:
             check_pod(snapshot, service_id)
@@ -349,9 +354,9 @@ class ControlCore:
         return False
 
     def _skips_idle_slots(self, service: Service) -> bool:
-        """Whether a round may skip the service's idle slots.
+        """Whether a round may skip the service's slots that have not changed and need no work.
 
-        The slots of pods, quorums and ordered services depend on other slots."""
+        It may not for pods, quorums and ordered services, because their slots depend on other slots."""
         is_alone = service.id not in self._pods and not service.spec.ordered and not quorum_of(service.spec)
         return mode_of(service).skips_idle_slots and is_alone
 
@@ -359,7 +364,7 @@ class ControlCore:
 def _apply_parts(snapshot: Snapshot, parts: _Parts) -> tuple[Snapshot, list[Change]]:
     """Applies the changes to the snapshot, and returns the new snapshot and the applied changes.
 
-    A part that the store would refuse is recorded as a fault, and left out."""
+    If the store refuses the changes of one service or step, its guard records the error, and those changes are skipped."""
     changes = [change for part in parts.values() for change in part]
     with suppress(Exception):  # the slow way finds its cause
         return snapshot.with_changes(changes) if changes else snapshot, changes
@@ -374,8 +379,8 @@ def _apply_parts(snapshot: Snapshot, parts: _Parts) -> tuple[Snapshot, list[Chan
 def _commit_order(change: Change) -> int:
     """The sort key of a change within a round.
 
-    Removals go first, because a later step may have given a freed name or address away. Tasks go last, because a large round
-    takes several entries, and they rely on the other objects."""
+    Removals go first, because a later step may have reused a freed name or address. Tasks go last, because they refer
+    to other objects, and a large round is committed in several log entries."""
     return 1 + isinstance(change.object, Task) if isinstance(change, Create | Update) else 0
 
 

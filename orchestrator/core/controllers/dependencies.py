@@ -1,7 +1,7 @@
 """Decides whether the dependencies of a service allow its deployment.
 
-Only tasks of a dependency's current revision count. So if several services are updated together, they start in order. After
-a condition was met once, the service no longer waits, even if the dependency fails later.
+Only tasks of a dependency's current revision are considered. So if several services are updated together, they start in
+order. After a condition was met once, the service no longer waits, even if the dependency fails later.
 """
 
 from collections.abc import Callable, Mapping
@@ -78,7 +78,7 @@ def is_post_hook(service: Service) -> bool:
 
 
 def _lets_hook_run(snapshot: Snapshot, workload: Service, now: float) -> bool:
-    """Whether a Helm hook may stop waiting for `workload`, because that service is healthy or makes no progress.
+    """Whether a Helm hook may stop waiting for the service `workload`, because that is healthy or makes no progress.
 
     The workload may need the hook to become ready, and Helm would not wait."""
     if workload.waiting or is_paused(workload) or is_automatic_rollback(workload):
@@ -99,6 +99,7 @@ def _has_process(task: Task) -> bool:
 
 
 def _meets_condition(snapshot: Snapshot, other: Service, met: Callable[[Task], bool], now: float) -> bool:
+    """Whether the dependency `other` has all its desired tasks, and each has the current spec and satisfies `met`."""
     revision = snapshot.revisions.get(other.revision_id)
     if revision is None or other.waiting or other.stopped:
         return False

@@ -11,7 +11,8 @@ The slots of one drained node do not block each other, or a node with two replic
 with volumes of their own leave it one after another. A host that shuts down waits only briefly, and only for tasks that
 are starting. So `node reboot` asks before it begins.
 
-For the members of a quorum, the rule of `majority` applies instead, whatever the update's settings.
+The *members* of a quorum are tasks that need a majority to work, as in etcd. Whatever the update's settings, they stop
+one at a time, and only while a healthy majority remains (`majority`).
 """
 
 from collections.abc import Collection
@@ -64,11 +65,12 @@ from orchestrator.core.volumes.slots import local_volumes
 
 
 def serves(state: ServiceState, task: Task) -> bool:
+    """Whether the task is healthy, and its node is neither down nor removed."""
     return is_healthy(task) and state.node_condition(task) not in (NodeCondition.LOST, NodeCondition.GONE)
 
 
 def is_vacant(state: ServiceState, slot: Slot, *, in_rollback: bool) -> bool:
-    """Whether a change may finish without this slot, because the slot does not serve and its new task fits no node.
+    """Whether an update or rollback may finish without this slot, because it does not serve and its new task fits no node.
 
     Outside a rollback, the node on which the slot ran last must also be down or removed."""
     if (
@@ -83,6 +85,7 @@ def is_vacant(state: ServiceState, slot: Slot, *, in_rollback: bool) -> bool:
 
 
 def _stays_down(state: ServiceState, task: Task) -> bool:
+    """Whether waiting will not make the task serve: it is stuck, or it is a global service's task on a node that is down."""
     return is_stuck(task) or (not task.slot and state.node_condition(task) is NodeCondition.LOST)
 
 
@@ -104,7 +107,7 @@ class UnavailableSlot(NamedTuple):
 
 
 class BlockingSlot(NamedTuple):
-    """Another slot for whose sake a serving task must not stop yet."""
+    """A slot that is out of service or changing, and so keeps a serving task of another slot from stopping."""
 
     name: str
     is_lasting: bool  # the block will not end without a user's help
@@ -145,7 +148,7 @@ class Disruptions:
         return found or self._blocking_peers(task)
 
     def next_at(self) -> float | None:
-        """The wall-clock time at which a recently changed slot stops blocking the others, even without an event."""
+        """The wall-clock time at which a recently restarted or moved slot stops blocking the others. None if none does."""
         member_health = self.member_health() if self._stops_slots_in_turn else ()
         return earliest(each.settles_at for each in member_health if each.settles_at > self.state.now)
 
@@ -172,6 +175,7 @@ class Disruptions:
         )
 
     def _blocking_members(self, task: Task) -> list[BlockingSlot]:
+        """The other members of the task's quorum that must become healthy or settle before the task may stop."""
         state, member_health = self.state, self.member_health()
         if not serves(state, task) or task.canary:
             return []
@@ -190,6 +194,9 @@ class Disruptions:
         ]
 
     def _blocking_peers(self, task: Task) -> list[BlockingSlot]:
+        """The other slots that must finish changing before this task may leave its drained node.
+
+        This applies only if each slot has volumes of its own."""
         state = self.state
         if not (self._stops_slots_in_turn and self._is_protected(task)) or state.is_shutting_down(task):
             return []
@@ -224,6 +231,10 @@ class Disruptions:
         )
 
     def _is_protected(self, task: Task) -> bool:
+        """Whether the update's parallelism limits when this task may stop.
+
+        It does for a serving task, except in a job, a canary or a service that updates all at once. It does not if the
+        task has failed for its 5xx rate, or if its volume is moving."""
         state, service = self.state, self.state.service
         if is_job(service.spec) or active_update_config(service).all_at_once:
             return False
@@ -247,6 +258,7 @@ class Disruptions:
         return not _stays_down(self.state, slot.newest) and not any(serves(self.state, task) for task in slot.current)
 
     def _is_unavailable(self, slot: Slot) -> bool:
+        """Whether the slot is out of service in a way that uses up the update's parallelism."""
         state, service = self.state, self.state.service
         keeps_serving = any(_keeps_serving(state, task) for task in slot.current)
         if not slot.current or slot.is_canary or keeps_serving:
@@ -287,6 +299,8 @@ def slots_blocking_stop(
 
 
 class Hold(NamedTuple):
+    """Why planned work on a service is blocked until a user acts, and what the user can do."""
+
     reason: str
     advice: str
 
@@ -331,7 +345,7 @@ def _pending_operation(state: ServiceState, slot: Slot, *, has_quorum: bool) -> 
 
 
 def quorum_repair_advice(state: ServiceState, missing: str) -> str:
-    """The advice for a user if the quorum cannot do without its broken member `missing`.
+    """Advice for a user whose update, drain or move is blocked, because the quorum needs its broken member `missing`.
 
     The advised command turns the quorum label off. It also raises the parallelism if that would block the work next."""
     service = state.service

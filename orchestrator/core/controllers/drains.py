@@ -1,7 +1,8 @@
 """Says which tasks a drain is still replacing, and which it leaves running. Pure. `slots` replaces them.
 
-A task keeps running on a drained node until its successor can take over. It stays if that successor cannot start, or if
-another slot keeps it from stopping (`disruption`). Tasks of global services need no successors.
+A task keeps running on a drained node until its *successor*, the next task of its slot, can take over. It stays if that
+successor cannot start, or if too many other replicas are out of service (`disruption`). Tasks of global services need
+no successors.
 """
 
 from collections.abc import Collection, Iterator
@@ -50,7 +51,7 @@ def drained_tasks(snapshot: Snapshot, node: Node, now: float) -> list[DrainedTas
 def tasks_without_successor(
     snapshot: Snapshot, service: Service, now: float, node_ids: Collection[str] = ()
 ) -> list[DrainedTask]:
-    """The service's tasks that stay on drained nodes, because their successors cannot start."""
+    """The service's tasks that stay on drained nodes, because the tasks that should replace them cannot start."""
     nodes = sorted((each for each in snapshot.nodes.drained() if not node_ids or each.id in node_ids), key=node_name)
     return [
         each
@@ -61,9 +62,9 @@ def tasks_without_successor(
 
 
 def find_drain_block(snapshot: Snapshot, service: Service, now: float, node_ids: Collection[str] = ()) -> Hold | None:
-    """Why a drain leaves a task of the service without a successor, and how to stop it anyway.
+    """Why a drain cannot replace a task of the service, and how to stop that task anyway. None if it can replace all.
 
-    With `node_ids`, only the drains of these nodes count."""
+    With `node_ids`, only the drains of these nodes are considered."""
     if not (found := tasks_without_successor(snapshot, service, now, node_ids)):
         return None
     task, why, _, missed = found[0]

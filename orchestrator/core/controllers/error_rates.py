@@ -13,6 +13,8 @@ SIGNIFICANCE = 1e-5  # small, because a canary is looked at again and again
 
 
 class ErrorRate(NamedTuple):
+    """How many requests there were, and how many of them got a 5xx response."""
+
     errors: int
     requests: int
 
@@ -35,7 +37,7 @@ class ErrorRate(NamedTuple):
         return self.share >= max(old.share + MIN_INCREASE, min(2 * old.share, (1 + old.share) / 2))
 
     def is_clearly_above(self, old: ErrorRate) -> bool:
-        """Whether it exceeds the old rate, with so many errors that chance cannot explain them."""
+        """Whether this error rate exceeds the `old` one, with so many errors that chance cannot explain them."""
         return self.errors >= MIN_ERRORS and self.exceeds(old) and p_value(self, old) < SIGNIFICANCE
 
     def __str__(self) -> str:
@@ -43,7 +45,9 @@ class ErrorRate(NamedTuple):
 
 
 def p_value(new: ErrorRate, old: ErrorRate) -> float:
-    """The probability that the new tasks get at least this many of all errors by chance: Fisher's exact test, one-sided."""
+    """The probability that chance alone gives the new tasks at least this many of all errors.
+
+    This is Fisher's exact test, one-sided."""
 
     def ways(total: int, chosen: int) -> float:
         return lgamma(total + 1) - lgamma(chosen + 1) - lgamma(total - chosen + 1)

@@ -32,6 +32,7 @@ MAX_ROUTE_CHECKS = 8  # each task stores them
 
 
 def route_check(route: Route, port: int) -> RouteCheck:
+    """Describes the HTTP request that tests whether a task answers for this route on this port."""
     return RouteCheck(
         host=route.domain.replace("*", "swarm-check"),
         path=route.path,
@@ -72,6 +73,7 @@ class Expectations:
         return next((task for task in tasks if is_serving(task) and is_silent(nodes.get(task.node_id) or Node())), None)
 
     def _of(self, new: Task) -> Expectation:
+        """The ports that the new task must open and the routes that it must answer, judged by the tasks before it."""
         slot = () if new.opens_slot else self.snapshot.tasks.in_slot(new.service_id, slot_key(new))
         ran = [task for task in reversed(slot) if task.status.HasField("running_since")]
         same = next((task for task in ran if task.revision_id == new.revision_id), None)
@@ -114,10 +116,11 @@ class Expectations:
 
     @cached_property
     def _ports_of_original(self) -> list[int]:
-        """In a rehearsal of a release, the ports that the same service has open in the original stack.
+        """The ports that this service's task must open in a rehearsal, which tries a release on a clone of the stack.
 
-        The clone's first task must open them too, so that no migration runs against a database that is still
-        recovering. Empty outside a rehearsal, and if the service has a readiness check."""
+        These are the ports that the same service has open in the original stack. The clone's first task must open them
+        too, so that no migration runs against a database that is still recovering. Empty outside a rehearsal, and if
+        the service has a readiness check."""
         name, stack = self.service.spec.name, self.service.spec.labels.get(STACK_LABEL, "")
         clone = stack_named(self.snapshot, stack).copy
         if not clone.rehearsal_id or self._has_check:
@@ -174,4 +177,5 @@ class Expectations:
 
     @cached_property
     def _front_id(self) -> str:
+        """The id of a service with routes that calls this one, such as an nginx in front of it. Empty if there is none."""
         return min((each.id for each in clients_of(self.snapshot, self.service) if each.spec.routes), default="")

@@ -9,13 +9,13 @@ from collections.abc import Mapping
 from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 
 RESOLVE_AFTER = 90  # seconds without a result that end an alert; the series of a replaced task are back sooner
-LOOK_BACK = 600  # seconds of history that a look reads, besides the alert's duration
+LOOK_BACK = 600  # seconds of history that each check reads, besides the alert's duration
 
 type History = Mapping[float, bool]  # whether the expression held, by wall-clock time
 
 
 def firing_since(history: History, duration: float, known_since: float | None = None) -> float | None:
-    """When the expression of a firing alert began to hold. None if the alert does not fire.
+    """When the expression of a firing alert became true. None if the alert does not fire.
 
     `known_since` is the result of the previous call, because the alert may have begun to fire before this history
     starts."""

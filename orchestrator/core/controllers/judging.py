@@ -8,8 +8,9 @@ stores the verdicts.
 A quiet site gets too few requests in the monitor period to rule out chance. If many of them fail, the new tasks are
 *suspects*, and their verdict waits for more requests.
 
-Proxies do not see the tasks of an application behind a routed service such as nginx, its *front*. These are judged by the
-front's responses before and after they began to serve. `site_judging` watches all updates of a stack for longer.
+Proxies do not see the tasks of an application behind a routed service such as nginx, its *front* (frontend). These are
+judged by the front's responses before and after they began to serve. `site_judging` watches all updates of a stack for
+longer.
 """
 
 from collections.abc import Iterator, Sequence
@@ -33,7 +34,7 @@ from orchestrator.core.services.update_defaults import monitor_period
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_serving
 
-INTERVAL = 5.0  # seconds until the first look at a task, and between looks
+INTERVAL = 5.0  # seconds until the first check of a task, and between checks
 RECENT = 2.0  # seconds that count as "now"
 BEFORE = 10.0  # seconds before the new tasks started, in which the old ones may have begun to fail
 SUSPICIOUS = 0.25  # share of errors; one error in a handful of requests delays no update
@@ -46,7 +47,7 @@ class Windows[T]:
 
     recent: T
     during: T  # since the new tasks began to serve
-    lately: T  # BEFORE longer
+    lately: T  # the same, plus BEFORE seconds
     remembered: T  # all that the proxies know
 
 
@@ -65,12 +66,10 @@ class Trial:
     front_id: str = ""
     rejected: frozenset[str] = frozenset()  # ids of revisions that failed this way and are gone; they set no standard
     extendable: frozenset[str] = frozenset()  # ids of the tasks whose verdict may still wait
-    new_pods: frozenset[str] = (
-        frozenset()
-    )  # if only sidecars changed: ids of the revision's tasks that have the new ones
-    is_disturbed: bool = (
-        False  # the errors may have another cause, as when one of its `nodes_of_other_services` does not respond
-    )
+    # If only sidecars changed: the ids of the revision's tasks that have the new sidecars.
+    new_pods: frozenset[str] = frozenset()
+    # The errors may have another cause, as when one of the `nodes_of_other_services` does not respond.
+    is_disturbed: bool = False
 
     @property
     def windows(self) -> Windows[float]:
@@ -124,11 +123,11 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
 
 
 def _may_errors_have_other_cause(snapshot: Snapshot, service: Service, front_id: str, now: float) -> bool:
-    """Whether a restart elsewhere in the stack may explain the errors. Old tasks with open connections may not notice
-    it.
+    """Whether a restart elsewhere in the stack may explain the new tasks' 5xx responses.
 
-    `front_id` is the routed service, such as nginx, through which requests reach this one. Its errors may also come
-    from an earlier outage, or from a moment when another backend's connections move."""
+    Old tasks with open connections may not notice that restart, so comparing with them proves nothing. `front_id` is
+    the routed service, such as nginx, through which requests reach this one. Its errors may also come from an earlier
+    outage, or from a moment when another backend's connections move."""
     stack, began = services_in_same_stack(snapshot, service), seconds_of(service.update_status.started_at)
     others = [each for each in stack if each.id != service.id]
     if not front_id:
@@ -159,8 +158,7 @@ def _rejected_revisions(snapshot: Snapshot, service: Service, serving: Sequence[
 
 
 def nodes_of_other_services(snapshot: Snapshot, trial: Trial, now: float) -> list[Node]:
-    """The nodes whose failure would look like a bad release: those with the stack's other services, such as its
-    database.
+    """The nodes that run the stack's other services, such as its database. Their failure would look like a bad release.
 
     Healthy old tasks do not rule out such a failure, because their connections may lead to other nodes."""
     stack = (snapshot.services.get(trial.service_id) or Service()).spec.labels.get(STACK_LABEL)
@@ -207,7 +205,7 @@ def failure_reasons(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str,
 
 
 def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
-    """Why the new tasks fail, by id, judged by the responses of the service in front of them.
+    """Maps each new task's id to why it fails, judged by the responses of the frontend that calls it, such as nginx.
 
     The errors must last until now, because a stop-first update causes some before its new task serves."""
     recent, during, lately = (
@@ -224,9 +222,9 @@ def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> di
 
 
 def _suspect_task_ids(trial: Trial, traffic: Windows[ServiceTraffic]) -> frozenset[str]:
-    """The ids of the tasks whose verdict waits for more requests, because many of their requests fail so far.
+    """The ids of the new tasks that may not pass yet: many of their requests fail, but too few to rule out chance.
 
-    The errors of tasks that already have a verdict are ignored."""
+    Only the errors of tasks without a verdict are considered."""
 
     def own(window: ServiceTraffic) -> ErrorRate:
         if trial.front_id:
@@ -268,9 +266,9 @@ def _rate_of_old_tasks(trial: Trial, window: ServiceTraffic) -> ErrorRate:
 
 
 def _other_baseline_rates(trial: Trial, traffic: Windows[ServiceTraffic]) -> Iterator[ErrorRate]:
-    """Yields further error rates that the new tasks must exceed to fail.
+    """Yields further error rates that the new tasks must exceed to fail, such as that of the old tasks just now.
 
-    Each would show an outage that the old revision's average hides."""
+    Each would reveal an outage that is not the new version's fault, and that the old revision's average hides."""
     yield _rate_of_old_tasks(trial, traffic.recent)  # an outage that has just begun
     yield _rate_of_old_tasks(trial, traffic.lately)
     judged = {task.id for task in trial.tasks}
@@ -280,9 +278,8 @@ def _other_baseline_rates(trial: Trial, traffic: Windows[ServiceTraffic]) -> Ite
             yield before  # a client may have moved from this task, and taken its errors along
         before = ErrorRate.of(traffic.remembered.tasks.get(id_)).without(during)
         if not trial.old_serve and id_ not in judged and before.requests - before.errors >= ENOUGH_REQUESTS:
-            yield ErrorRate.of(
-                traffic.recent.tasks.get(id_)
-            )  # an outage also hits the new tasks that have worked so far
+            # An outage also hits the new tasks that have worked so far.
+            yield ErrorRate.of(traffic.recent.tasks.get(id_))
 
 
 def verdict_changes(snapshot: Snapshot, trial: Trial, traffic: Windows[ServiceTraffic]) -> list[Change]:

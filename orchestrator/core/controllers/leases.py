@@ -1,8 +1,10 @@
 """Revokes the leases of tasks on lost nodes, and records when they have expired (`Task.lease`).
 
+A *lease* is the managers' permission to run a task that must never run twice. If it expires, the node stops the task.
+
 A lease is revoked as soon as its node is down or removed. From then on no manager renews it, and `TAKEOVER_DELAY` seconds later
-it has certainly expired. If the node returns first, the lease is renewed again, and the task continues. A task on an unfit node
-keeps its lease until it is told to stop, because no other node may be able to run it.
+it has certainly expired. If the node returns first, the lease is renewed again, and the task continues. On a node with a broken
+disk or tunnels, a task keeps its lease until it is told to stop, because no other node may be able to run it.
 
 A *sole writer*, the only task that may write to some shared storage, loses its lease for good when it no longer needs
 one, for example after a demotion. It keeps running.
@@ -55,7 +57,7 @@ class Stopwatch:
 
 @dataclass
 class TaskLeases:
-    """The leader's timers for revoked leases. A new leader starts with an empty one."""
+    """Revokes and renews the leases of tasks, and times the revoked ones. A new leader starts without any timers."""
 
     _revoked: dict[str, Stopwatch] = field(default_factory=dict)  # by node
     _due: dict[str, float] = field(default_factory=dict)  # when to look at each node, as wall-clock time

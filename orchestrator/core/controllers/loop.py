@@ -61,7 +61,7 @@ class ControlLoop:
         self._snapshot = self.store.snapshot()  # the newest one that the core was notified of
 
     async def run(self) -> None:
-        """Decides and commits rounds until this manager no longer leads. Start it after leadership is `ready`."""
+        """Decides and commits rounds until this manager no longer leads. Start it when the new leader is `ready`."""
         core = ControlCore(self.new_id, faults=self.faults)
         self._snapshot, watch = self.store.watch()
         with watch:
@@ -98,9 +98,10 @@ class ControlLoop:
                 self.observer(len(decision.changes), self.clock.monotonic() - began)
 
     async def _wait_until_writable(self, error: SwarmError) -> bool:
-        """Waits after a failed commit. Returns False if this manager no longer leads.
+        """Waits until the loop may try again after a failed commit. Returns False if this manager no longer leads.
 
-        If the outcome is unknown, the entry may still be applied. After a barrier the snapshot shows whether it was."""
+        If the commit's outcome is unknown, its entry may still be applied. So this waits for a Raft barrier, after
+        which the snapshot shows whether it was."""
         unsure = isinstance(error, OutcomeUnknown)
         while self.transactions.may_write():
             if unsure:

@@ -90,7 +90,7 @@ class ReplacementBudget:
         return True
 
     def next_at(self) -> float:
-        """The wall-clock time at which `take` may succeed again."""
+        """The wall-clock time at which the next task of a lost node may be replaced."""
         if self.filled_at < self.held_until:
             return min(self.held_until, self.filled_at + STRAGGLER_GRACE_PERIOD)  # most nodes may return meanwhile
         return self.filled_at + max(0.05, (1 - self.tokens) / self.rate)

@@ -1,5 +1,7 @@
 """The rule for stopping a member of a quorum on purpose. `disruption` applies it instead of the update's parallelism.
 
+A *quorum* is a group of slots, its *members*, that works only while a majority is healthy, as in etcd.
+
 Planned work stops one member at a time, and a healthy one only if a healthy majority remains. A member is *changing*
 from the moment when it has to stop until its successor has served for a while. Meanwhile no other member may stop. A
 member that is neither healthy nor changing is *broken*: it blocks the others only if the majority needs it. A member
@@ -101,7 +103,7 @@ def _volume_homes(state: ServiceState, member: QuorumMember) -> list[types.Volum
 
 
 def _settles_at(state: ServiceState, member: QuorumMember) -> float:
-    """The wall-clock time at which the member has settled after its last change.
+    """The wall-clock time until which a quorum's member that has just stopped, moved or started blocks the others.
 
     A new version must also outlive its monitor period, so that a bad one stops at the first member."""
     service, config, task = state.service, active_update_config(state.service), member.serving
@@ -133,9 +135,9 @@ def _fails_update(state: ServiceState, member: QuorumMember, slots: int) -> bool
 
 
 def failure_of_peer(state: ServiceState, service: types.Service) -> str:
-    """Why the update of another service of the quorum has failed since this one began. Empty if none has.
+    """Why the update of another service in the same quorum has failed since this service's update began.
 
-    `service` has the status of the update."""
+    Empty if none has failed. `service` has the status of this service's update."""
     status = service.update_status
     if (
         status.state != types.UPDATE_STATE_UPDATING

@@ -5,7 +5,7 @@ A rotation raises `Mesh.step` through the phases of `mesh.MeshPhase`. The step r
 it. So two live nodes are at most one step apart, and each holds the key with which the other sends. All of this state is in
 the store, so a new leader continues a rotation.
 
-Reports never choose the step. After the restore of a snapshot, nodes go back to the stored step and create new keys for it.
+Reports never choose the step. After the restore of a Raft snapshot, nodes return to the stored step with new keys.
 
 The wait for a live node has no timeout, because the next step would cut it off while it runs tasks.
 
@@ -51,7 +51,7 @@ def keep_mesh(snapshot: Snapshot, now: float) -> Decision:
 
 
 def awaited_nodes(mesh: Mesh, nodes: Iterable[Node]) -> list[Node]:
-    """The live nodes that have not applied the current step. A rotation waits for them, however long that takes."""
+    """The live nodes that have not applied the current step of the key rotation. It waits for them without a timeout."""
     return [node for node in nodes if _takes_part_in_rotation(node) and node.description.mesh.step != mesh.step]
 
 
@@ -80,9 +80,9 @@ def _takes_part_in_rotation(node: Node) -> bool:
 
 
 def _new_mesh(spec: EncryptionSpec, index: int, now: float) -> Mesh:
-    """A mesh whose step is higher than all steps of an earlier mesh, which nodes may still report.
+    """The record of a new WireGuard mesh. Its rotation step is above all steps that nodes may still report of an earlier one.
 
-    Each step takes a log entry, so the index gives that step."""
+    Each step takes an entry of the Raft log, so the step is derived from the log's `index`."""
     at = timestamp(now)
     return Mesh(step=(index + 1) * len(MeshPhase), rotated_at=at, stepped_at=at, rotations=spec.rotations)
 

@@ -32,7 +32,7 @@ def rebalances_automatically(service: Service) -> bool:
 
 
 def rebalance(snapshot: Snapshot, now: float, new_id: Callable[[], str]) -> Decision:
-    """Begins the next moves of all services with automatic rebalancing, and says when to check again."""
+    """Begins to move tasks to emptier nodes, for all services with automatic rebalancing. Also says when to check again."""
     if is_isolated(snapshot.cluster):  # a task would lose its egress on the new host
         return Decision()
     plan = plan_moves(snapshot, filter(rebalances_automatically, snapshot.services), now)

@@ -13,7 +13,9 @@ KEPT_FOR = 30.0  # seconds in which the client can read why its task has exited,
 
 
 def one_off_removal_time(snapshot: Snapshot, service: Service) -> float | None:
-    """The wall-clock time at which to remove the job. None while its command may run, and for other services."""
+    """The wall-clock time at which to remove a job that `service run` has created.
+
+    None while its command may run, and for all other services."""
     if not service.spec.task.HasField("one_off"):
         return None
     tasks = list(snapshot.tasks.of_service(service.id))

@@ -3,7 +3,7 @@
 A node that sends no heartbeats is *silent*, but may still run its tasks. So reversible steps happen early, and
 irreversible ones late:
 
-* A stateless task gets a successor at once, but stays wanted until that successor serves.
+* A stateless task gets a successor at once. But it stays *wanted*, not marked for shutdown, until that successor serves.
 * A task that could only run on the same node again gets a prepared successor, whose status says what the slot waits for.
   It stays wanted until that successor finds another node after all, as after a failover.
 * A job's task gets no successor for JOB_WAIT, because its work would be done twice. Then its restart policy decides.
@@ -46,7 +46,7 @@ REPORT_DELAY = 2.0  # seconds in which a node that has returned reports the task
 
 
 def replacement_due_at(view: ServiceView, task: Task) -> float:
-    """The wall-clock time from which a task whose node is down or removed gets a successor."""
+    """The wall-clock time from which a task whose node is down or removed may be replaced."""
     node = view.snapshot.nodes.get(task.node_id)
     if node is None or not is_silent(node) or task.status.state < TASK_STATE_ASSIGNED:
         return 0.0
@@ -96,7 +96,7 @@ def is_stateless_on_silent_node(state: ServiceState, task: Task) -> bool:
 
 
 def stays_wanted_in_outage(state: ServiceState, task: Task, successor: Task) -> bool:
-    """Whether a task whose node is down is not marked for shutdown yet, although it has this successor."""
+    """Whether a task whose node is down must not be marked for shutdown yet, because `successor` cannot take over."""
     if state.node_condition(task) is not NodeCondition.LOST:
         return False
     if not successor.node_id and is_tied_to_node(state, task):
@@ -121,9 +121,9 @@ def serves_while_unfit(state: ServiceState, task: Task) -> bool:
 
 
 def successor_dropped_at(state: ServiceState, successor: Task, old: Task) -> float | None:
-    """The wall-clock time at which to drop a successor that is redundant, because the old task's node is back.
+    """The wall-clock time at which to drop the task that was to replace `old`, because the node of `old` is back.
 
-    None if the successor is still needed."""
+    None if that successor is still needed."""
     is_same = successor.revision_id == old.revision_id if state.is_dirty(successor) else not state.is_dirty(old)
     if not is_same or state.node_condition(old) is not NodeCondition.OK or not _may_stay_on_node(state, old):
         return None
@@ -165,8 +165,8 @@ def _volumes_stay_on_node(state: ServiceState, task: Task) -> bool:
 
 
 def _stops_tasks(primary: VolumeHome, node: Node) -> bool:
-    """Whether the volume's tasks must be stopped, because it is leaving this node.
+    """Whether the managers must stop the volume's tasks, because the volume is leaving this node.
 
-    A volume that leaves a node without heartbeats only loses its lease. The node stops the tasks itself when that has
-    expired."""
+    They need not if the node sends no heartbeats. The volume then only loses its lease, and the node stops the tasks
+    itself when that has expired."""
     return primary.HasField("leaving_since") and not is_silent(node)

@@ -38,8 +38,7 @@ def delays_update(state: ServiceState, slot: Slot) -> bool:
 
 
 def delays_replacement(state: ServiceState, slot: Slot) -> bool:
-    """Whether the slot's running task must wait for its successor, because the slot cannot have another stopping
-    task."""
+    """Whether the slot's running task cannot be replaced yet, because earlier tasks of the slot are still stopping."""
     return bool(slot.leaving) and must_wait_for(state, slot, [*slot.leaving, slot.newest])
 
 

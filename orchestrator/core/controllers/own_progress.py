@@ -10,7 +10,7 @@ from orchestrator.core.store import Snapshot
 
 
 def measure_own_change(snapshot: Snapshot, own: OwnChange, before: UpdateStatus, now: float) -> RolloutProgress:
-    """Measures the progress of one command's or release's change, as `measure` does for the service.
+    """Measures the progress of the change that one command or release has made to a service.
 
     If a later change has replaced this one, or it was undone, the outcome says so even if the service has converged."""
     service = own.service

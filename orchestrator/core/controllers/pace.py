@@ -20,7 +20,7 @@ from orchestrator.core.services.update_defaults import active_update_config, par
 from orchestrator.core.store import earliest
 from orchestrator.core.store.states import is_ended, is_healthy, needs_old_address
 
-VERDICT_TIMEOUT = 10.0  # seconds after the monitor period for which an update waits for the judge
+VERDICT_TIMEOUT = 10.0  # seconds after the monitor period for which an update waits for the check of the 5xx rate
 
 
 def gets_verdict(service: Service, task: Task) -> bool:
@@ -59,11 +59,11 @@ class HandoverLimiter:
         return Disruptions(self.state, self.state.keys, self.state.idle)
 
     def take(self, old: Task, new: Task) -> bool:
-        """Whether `new` may take over from `old` now.
+        """Returns whether `old` may stop now, so that `new` can start. If so, later calls treat the slot as in handover.
 
-        With a new spec, as many slots change at the same time as the update allows. With the same spec, for example after a
-        drain, one slot has to keep serving. If a later update has superseded `new`, the old task serves until that
-        update reaches the slot."""
+        With a new spec, as many slots change at the same time as the update allows. With the same spec, for example
+        after a drain, one slot has to keep serving. If a later update has superseded `new`, the old task serves until
+        that update reaches the slot."""
         is_dirty = self.state.is_dirty
         is_superseded = is_dirty(new) and (old.revision_id, old.sidecars) != (new.revision_id, new.sidecars)
         if is_superseded and not is_paused(self.state.service):
@@ -86,8 +86,7 @@ class HandoverLimiter:
         return True
 
     def waits_for(self, slot: Slot) -> bool:
-        """Whether the slot may delay the handover of another, because its own handover or the delay after it is not
-        over."""
+        """Whether other slots may have to wait for this one, because its new task or the update's delay is pending."""
         return self._is_in_handover(slot) or (len(slot.tasks) > 1 and self._delay_ends_at(slot) > self.state.now)
 
     def _is_in_handover(self, slot: Slot) -> bool:

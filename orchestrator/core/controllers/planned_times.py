@@ -1,8 +1,8 @@
 """Remembers for which times of its cron schedule a job has run, so that none runs again after the clock was set back.
 Pure.
 
-Consecutive times form one period. If there are too many periods, the two nearest become one. That only hides times that
-were missed, and keeps the wide gap that a wrong clock has jumped over.
+Consecutive times are stored as one *period*. If there are too many periods, the two nearest are merged. That only hides
+times that were missed. The long interval that a wrong clock has jumped over stays open, so the job still runs in it.
 """
 
 from itertools import pairwise

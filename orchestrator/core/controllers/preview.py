@@ -12,6 +12,8 @@ from orchestrator.core.store import Create, SetDesiredState, Snapshot
 
 
 class Preview(NamedTuple):
+    """The tasks that a change of a service would replace and remove, and how many it would add."""
+
     replaced: list[Task]
     removed: list[Task]
     added: int

@@ -3,7 +3,8 @@
 A slot has converged if its task has the current spec and is healthy (for a job: completed). So has a slot whose task
 completed and is not restarted, unless that task is still expected (`expected_tasks`). A change has converged when all slots
 have, no update is in progress, and the tasks have run for the monitor period. The monitor period catches processes that fail
-soon after their start. A change does not wait for vacant slots (`disruption`), and its outcome names one.
+soon after their start. A change does not wait for *vacant* slots, which do not serve and fit no node (`disruption`).
+Its outcome names one.
 
 The managers decide this, so that clients need no copy of the rules for restarts.
 """
@@ -96,7 +97,7 @@ class Counts(NamedTuple):
 
     @property
     def abandoned(self) -> int:
-        """How many of the expected tasks the controllers do not try to start."""
+        """How many tasks should be running although the controllers will not start them, as after an exit without a restart."""
         return max(0, self.expected - max(self.left, self.running))
 
 
@@ -268,7 +269,7 @@ def _describe_wait(snapshot: Snapshot, old: Task, now: float) -> str:
 def _outcome_and_message(
     state: ServiceState, slots: Sequence[Slot], progress: RolloutProgress, before: UpdateStatus, now: float
 ) -> tuple[Outcome.ValueType, str]:
-    """The outcome of the rollout with its message. While there is no outcome, the message says what it waits for."""
+    """The outcome of the rollout with its message. While there is no outcome, the message says what the rollout waits for."""
     waits = state.service.waiting and not state.service.stopped
     outcome, message = _outcome_of_waiting(state) if waits else _outcome(state, progress, before)
     if outcome != OUTCOME_UNSPECIFIED or message:
@@ -333,7 +334,7 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
 
 
 def _describe_replacement(state: ServiceState, slots: Sequence[Slot]) -> str:
-    """Why the first slot that is being replaced has two tasks."""
+    """Says why an old and a new task exist side by side, for the first slot that has both. Empty if none has."""
     for slot in slots:
         remark = (
             why_slot_has_two_tasks(state.snapshot, state.service, slot.tasks, state.now) if len(slot.tasks) > 1 else ""
@@ -358,6 +359,7 @@ def _describe_next_run(snapshot: Snapshot, service: Service, now: float) -> str:
 
 
 def _progress_list_for(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProgress) -> list[Task]:
+    """The list of `progress` to which the slot's newest task belongs: `arrived`, `pending` or `failed`."""
     newest = slot.newest
     if is_paused(state.service) and any(map(mode.has_arrived, slot.current)):
         return progress.arrived  # a paused update does not replace the task
@@ -436,7 +438,9 @@ def _describe_ended_tasks(tasks: Sequence[Task]) -> str:
 
 
 def describe_vacant_slot(tasks: Sequence[Task]) -> str:
-    """Describes the first of these tasks, which a change did not wait for, and why it does not run. Empty if none."""
+    """Says why the first of these tasks does not run yet. They fit no node, so a change has finished without them.
+
+    Empty if there are no tasks."""
     for task in tasks:
         return f"{task_name(task.service_name, task.slot, task.node_id)} does not run yet: {task.status.message}"
     return ""

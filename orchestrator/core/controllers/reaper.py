@@ -8,7 +8,7 @@ A service that is stopped or has no replicas keeps its last tasks. So their logs
 the nodes with their volumes. For the same reason each slot keeps the last task that ran, however many have failed to
 start since, and the tasks that show where its data is, even if the service no longer has that slot. Slots also keep the
 last tasks that were ready, that wrote data, and that had a volume snapshot. These show whether the service is a
-database, which version has opened its data, and which snapshot a rollback can restore.
+database, which version has opened its data, and which volume snapshot a rollback can restore.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -141,7 +141,7 @@ def _ids_of_tasks_locating_data(snapshot: Snapshot, service: Service, task: Task
 
 
 def _is_volume_holder_needed(snapshot: Snapshot, inherited: anonymous.InheritedVolume) -> bool:
-    """Whether the old task that records an anonymous volume must stay in the store.
+    """Whether an old task must stay in the store, because its status is the record of an anonymous volume.
 
     It stays while its node is in the swarm. If the volume has moved to another node, the task stays even longer,
     because no other object names that volume."""
@@ -157,6 +157,7 @@ def _is_useless_as_history(service: Service, task: Task) -> bool:
 
 
 def history_limit(snapshot: Snapshot) -> int:
+    """How many finished tasks each slot keeps: Docker's task history limit."""
     limit = snapshot.cluster.spec.task_history_limit if snapshot.cluster is not None else 0
     return limit or DEFAULT_HISTORY
 

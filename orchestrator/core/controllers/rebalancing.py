@@ -10,7 +10,7 @@ starts first, unless the service's update order is explicitly stop-first.
 Only healthy tasks of replicated services move. The service must not be updating, and its tasks must not use volumes or host
 directories.
 
-The members of a quorum move only to get onto separate nodes or zones, one at a time (`separation`).
+The members of a quorum, such as etcd's, move only to get onto separate nodes or zones, one at a time (`separation`).
 """
 
 from collections import Counter
@@ -71,9 +71,10 @@ class MovePlan:
 def plan_moves(
     snapshot: Snapshot, services: Iterable[Service], now: float, *, with_volumes: Collection[str] = ()
 ) -> MovePlan:
-    """Plans moves until no further one would help. `now` is the wall-clock time.
+    """Plans moves of tasks to other nodes until no further one would make the load more even.
 
-    `with_volumes`: the ids of the services whose slots may also move with their volumes, to get away from their peers."""
+    `now` is the wall-clock time. `with_volumes` has the ids of the services whose slots may also move with their
+    volumes, so that they do not share a node or zone."""
     services = list(services)
     tallies = _settled_tallies(snapshot)
     plan = MovePlan()
@@ -131,10 +132,10 @@ def _plan_round(movable: Iterable[_MovableService], plan: MovePlan, *, own: bool
 def _groups_to_separate(
     snapshot: Snapshot, services: Iterable[Service], with_volumes: Collection[str]
 ) -> Iterable[list[Service]]:
-    """The services that may move to get away from the other members of their quorum, grouped by quorum.
+    """The services whose tasks may move so that a quorum's members do not share a node or zone, grouped by quorum.
 
     A service in `with_volumes` that has no quorum but a volume for each slot is a group of its own. Services with an
-    unfinished update are not."""
+    unfinished update are omitted."""
     groups: dict[str, list[Service]] = {}
     for service in services:
         peers = peers_of(snapshot, service)
@@ -235,12 +236,13 @@ class _MovableService:
         )
 
     def hold(self, snapshot: Snapshot) -> str:
+        """Tells the user which task that does not serve blocks the service's moves, and what to do."""
         name = self.service.spec.name
         command = parallelism_advice(snapshot, self.service, len(self.missing) + 1)
         return f"no task of {name} moves while {name_of_task(self.missing[0])} does not serve; repair it, or: {command}"
 
     def best(self, *, own: bool) -> Move | None:
-        """The move that improves the balance most, or None. If `own` is set, only moves that spread this service count."""
+        """The move that improves the balance most, or None. With `own`, a move must spread this service's own tasks."""
         branches = self._tasks_per_branch()
         even = (0,) * (len(self.preferences) + 2)
         found: tuple[tuple[int, ...], str, str] | None = None
@@ -271,6 +273,7 @@ class _MovableService:
         return bool(target.conflicts(self.service.spec.name, self.demand.avoid, preferred=True))
 
     def apply(self, move: Move) -> None:
+        """Updates the counts of both nodes as if the move had happened."""
         self.tasks[move.task.node_id].remove(move.task)
         _subtract_task(self.tallies, move.task)
         self.tallies[move.node_id].take(move.task, self.demand.resources, self.demand.avoid)
@@ -310,7 +313,7 @@ def _may_move(state: ServiceState, slot: Slot) -> bool:
 
 
 def _recent_failures_by_node(snapshot: Snapshot, service: Service, now: float) -> Counter[str]:
-    """How often tasks of the service failed recently, by node. Failures from before a node's last change do not count."""
+    """How often tasks of the service failed recently, by node. Ignores tasks from before the node's last change."""
     return Counter(
         task.node_id
         for task in snapshot.tasks.of_service(service.id)

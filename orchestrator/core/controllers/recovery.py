@@ -68,7 +68,9 @@ def _recovered_from_downtime_at(snapshot: Snapshot, service: Service, watched_si
 
 
 def _stopped_serving_at(snapshot: Snapshot, task: Task, has_clients: bool) -> float:
-    """About when a task stopped working for its callers. Infinite if it has not, or if it is a worker that finishes its job."""
+    """Roughly when a task stopped working for its callers.
+
+    Infinite if it still works. That includes a background worker that is finishing its job after its stop signal."""
     node = snapshot.nodes.get(task.node_id)
     if is_ended(task):
         return seconds_of(task.status.recorded_at)

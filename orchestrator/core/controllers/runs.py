@@ -75,9 +75,10 @@ def running_task(snapshot: Snapshot, service: Service) -> Task | None:
 
 
 def open_runs(service: Service) -> list[JobRun]:
-    """The runs that may get new tasks.
+    """The runs of a job that may get new tasks.
 
-    The last run of a job without a schedule stays open. It continues if the job gets more replicas or the swarm more nodes."""
+    A job without a schedule keeps its last run open. That run continues if the job gets more replicas or the swarm more
+    nodes."""
     last = 0 if is_scheduled(service) or not service.runs or service.runs[-1].skipped else service.runs[-1].number
     return [run for run in service.runs if not run.replaced and (run.number == last or not run.HasField("ended_at"))]
 
@@ -121,9 +122,9 @@ def _last_revision(snapshot: Snapshot, service: Service) -> ServiceRevision | No
 
 
 def advance_runs(state: ServiceState, ended: Mapping[int, bool], keep: int) -> Runs:
-    """Marks the `ended` runs and starts at most one new run. The next round starts further ones.
+    """Records which runs of a job have ended, and starts at most one new run. The next round starts further ones.
 
-    `ended` contains the numbers of the open runs whose tasks are done, and whether all of them completed. `keep` is the number
+    `ended` maps the number of each open run whose tasks are done to whether all of them completed. `keep` is the number
     of ended runs to remember."""
     service = copy_of(state.service)
     for run in open_runs(service):

@@ -27,7 +27,7 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_ended, is_serving, is_unplaceable, is_wanted
 from orchestrator.stacks.states import has_outcome
 
-INTERVAL = 10.0  # seconds between two looks
+INTERVAL = 10.0  # seconds between two measurements
 REQUEST_WINDOW = 30.0  # seconds; proxies count in steps of five
 TOLERANCE = 0.1
 SCALE_DOWN_WINDOW = 300.0  # seconds for which all recommendations must be lower, before a service shrinks
@@ -59,10 +59,10 @@ class ReplicaRecommendation(NamedTuple):
 
 
 def may_scale(snapshot: Snapshot, service: Service) -> bool:
-    """Whether autoscaling may change the service now.
+    """Whether autoscaling may change the service's number of replicas now.
 
-    Autoscaling waits for an update, which has its own pace, and whose extra tasks would distort the metrics. It does
-    not wait while alerts judge the update's new tasks, because a backlog could then fail a good version."""
+    Autoscaling waits for an update, whose extra tasks would distort the metrics. But it continues once the update has
+    replaced all tasks and only waits for the stack's alerts. Otherwise a growing queue could fail a good version."""
     if not is_autoscaled(service.spec) or service.removing or service.stopped:
         return False
     status = service.update_status

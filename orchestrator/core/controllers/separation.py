@@ -1,5 +1,7 @@
 """Plans the moves that put the members of a quorum on different nodes, and in different zones. Rebalancing begins them.
 
+A *quorum* is a group of slots, its *members*, that works only while a majority is healthy, as in etcd.
+
 Each move takes a healthy member to a node with fewer other members, or with as few in a zone that has fewer. So members never
 move in circles. Unlike other tasks, members also move with their volumes, but only by a command.
 """
@@ -67,9 +69,9 @@ def _volumes(snapshot: Snapshot, member: QuorumMember) -> list[str]:
 
 
 def _can_move(snapshot: Snapshot, member: QuorumMember, peers: set[str]) -> bool:
-    """Whether the member can move to another node.
+    """Whether a quorum's member can move to another node.
 
-    It cannot if it has data in directories of the host, or if it would take other members along."""
+    It cannot if it has data in directories of the host, or if other members share its volumes and would have to follow."""
     service, volumes = member.service, _volumes(snapshot, member)
     if not member.is_healthy or not mode_of(service).may_move or partner_of(service.spec.task):
         return False

@@ -73,7 +73,7 @@ class NodeCondition(enum.Enum):
     DRAINING = enum.auto()  # the node is drained, or its host is shutting down
     LOST = enum.auto()  # the node is down; the task may still run there
     GONE = enum.auto()  # the node was removed from the swarm
-    DATA_MOVING = enum.auto()  # the tasks have to stop: a volume leaves the node, or has newer contents elsewhere
+    DATA_MOVING = enum.auto()  # the tasks have to stop: a volume leaves the node, or has newer files elsewhere
 
 
 @dataclass
@@ -87,10 +87,12 @@ class Slot:
 
     @property
     def newest(self) -> Task:
+        """The newest task that is not marked for shutdown. The slot must have one."""
         return self.current[-1]
 
     @property
     def older(self) -> list[Task]:
+        """The tasks that `newest` will replace, and that are not marked for shutdown yet."""
         return self.current[:-1]
 
     @property
@@ -126,6 +128,9 @@ class ServiceState:
 
     @cached_property
     def watched_until(self) -> float | None:
+        """The wall-clock time until which an update waits to see whether its first new task crashes, or None.
+
+        This applies to tasks with neither a port nor a health check."""
         return watched_until(self.snapshot, self.service, self.now)
 
     @cached_property
@@ -231,22 +236,20 @@ class ServiceState:
         return self.snapshot.nodes[task.node_id].description.shutting_down
 
     def must_leave(self, task: Task) -> bool:
-        """Whether a task on a draining node stops even if no successor can start.
+        """Whether a task on a draining node stops even if no other task can take its place.
 
         That applies in three cases. A host that shuts down cannot wait. A task with low priority, such as that of a
-        cloned stack, must not delay a node's maintenance. A task of `service run` never gets a successor."""
+        cloned stack, must not delay a node's maintenance. A task of `service run` is never replaced."""
         is_one_off = self.service.spec.task.HasField("one_off")
         return self.is_shutting_down(task) or is_one_off or has_low_priority(self.snapshot, task.service_name)
 
     def must_stop(self, task: Task) -> bool:
-        """Whether a serving task is about to stop, so that it cannot be relied on to keep serving.
-
-        It is if this round stops its slot, if its host shuts down, or if its data moves."""
+        """Whether a serving task is about to stop: this round stops its slot, its host shuts down, or its volume moves."""
         is_taken = slot_key(task) in self.stopping
         return is_taken or self.is_shutting_down(task) or self.node_condition(task) is NodeCondition.DATA_MOVING
 
     def _uses_outdated_volume(self, task: Task) -> bool:
-        """Whether the task uses a volume that has newer or diverged contents elsewhere."""
+        """Whether the task uses a volume whose files are newer or have diverged elsewhere, so that the task must stop."""
         revision = (
             self.revision if task.revision_id == self.revision.id else self.snapshot.revisions.get(task.revision_id)
         )
@@ -290,7 +293,9 @@ class ServiceState:
         return condition in (NodeCondition.LOST, NodeCondition.GONE)
 
     def awaits_node_of(self, task: Task) -> bool:
-        """Whether a successor must wait until the task's node returns, or is removed."""
+        """Whether the slot's next task must wait until this task's node returns or is removed.
+
+        That applies if this task may still write to shared storage that allows only one writer."""
         return holds_up_successor(self.snapshot, task) and self.is_sole_writer
 
     @cached_property
@@ -331,7 +336,7 @@ class ServiceState:
         return not (self._constrained[task.revision_id] and may_stay_on_node(node, task, self.revision.spec.task))
 
     def is_dirty(self, task: Task) -> bool:
-        """Whether the task must be replaced by one of the current revision."""
+        """Whether the task must be replaced, because the service's spec, singleton label, ports or sidecars have changed."""
         return (
             self.has_old_spec(task)
             or self.has_old_singleton_label(task)

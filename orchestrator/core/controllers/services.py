@@ -1,4 +1,4 @@
-"""Reconciles one service: adds and removes slots, continues its update and canary, reconciles the other slots, and reaps."""
+"""Reconciles one service: scales it, continues its update and canary, restarts its tasks, and removes its old tasks."""
 
 from collections.abc import Callable
 
@@ -77,8 +77,7 @@ def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
 
 
 def _drop_connections(service: Service, slots: list[Slot]) -> list[Update]:
-    """Marks the stopping tasks of an urgent rollback, so that they get their stop signal without waiting for
-    connections.
+    """Makes the stopping tasks of an urgent rollback get their stop signal without waiting for their open connections.
 
     A rollback is urgent if most requests fail. The callers of these tasks would otherwise keep failing."""
     leaving = (task for slot in slots for task in slot.leaving) if is_urgent_rollback(service) else ()
@@ -91,15 +90,16 @@ def _drop_connections(service: Service, slots: list[Slot]) -> list[Update]:
 
 
 def _mark_interchangeable(view: ServiceView, slots: list[Slot]) -> list[Update]:
+    """Records in each task whether the service's replicas are interchangeable, so that no slot keeps anonymous volumes."""
     return mark_interchangeable(view.snapshot, view.service, [task for slot in slots for task in slot.current])
 
 
 def _pass_on_project_paths(service: Service, slots: list[Slot]) -> list[Update]:
     """Copies the service's project paths to its running tasks.
 
-    At these paths, the stack's files ask for a writable mount of the project, but the tasks have the image's files.
-
-    A node knows only the revision that a task began with, and a deployment can name these paths without new tasks."""
+    A *project path* is where the Compose file asks for a writable mount of the project's directory, but the task has
+    the image's files. A deployment can change these paths without new tasks, and a node knows only the revision that a
+    task began with. So the tasks themselves must carry them."""
     paths = project_paths(service.spec)
     running = (task for slot in slots for task in slot.current if task.status.state == TASK_STATE_RUNNING)
     tasks = [copy_of(task) for task in running if task.project_paths != paths]

@@ -39,9 +39,8 @@ from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.states import is_live, is_serving
 
 RECENT, SUSTAINED = 2.0, 6.0  # seconds
-JUDGED_WINDOW = (
-    RECOVERY_PERIOD  # seconds whose errors are compared with the baseline; none of them is from before a recovery
-)
+# The seconds whose errors are compared with the baseline. None of them is from before a recovery.
+JUDGED_WINDOW = RECOVERY_PERIOD
 WINDOWS = (RECENT, 2 * RECENT, SUSTAINED, JUDGED_WINDOW)
 
 type SiteTraffic = Mapping[float, Traffic]  # the responses of the last seconds, by the number of these seconds
@@ -50,8 +49,7 @@ type SiteTraffic = Mapping[float, Traffic]  # the responses of the last seconds,
 def may_need_traffic_check(service: Service) -> bool:
     """Whether the service has an update or rollback that its stack's 5xx rates may affect.
 
-    This quick test reads only the service. It is true for each service for which `traffic_windows_for` returns any
-    windows."""
+    This quick filter reads only the service. If it is false, `traffic_windows_for` would return nothing."""
     is_under_way = service.update_status.state in (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_ROLLBACK_STARTED)
     has_site = bool(service.spec.routes) or STACK_LABEL in service.spec.labels
     is_delayed = service.waiting and bool(service.previous_revision_id)
@@ -78,8 +76,9 @@ def traffic_windows_for(snapshot: Snapshot, service: Service) -> Sequence[float]
 def judge_by_site(snapshot: Snapshot, service: Service, traffic: SiteTraffic, now: float) -> Service | None:
     """Takes the next step in checking the service's update against the 5xx rates of its stack's domains.
 
-    Returns a copy of the service that has a baseline, a verdict, or a rollback marked as urgent. None if nothing
-    changes. `snapshot` may be newer than `traffic`. `now` is the wall-clock time."""
+    Returns a copy of the service that records the rates before the update, that it has passed or failed, or that its
+    rollback is urgent. None if nothing changes. `snapshot` may be newer than `traffic`. `now` is the wall-clock
+    time."""
     windows = traffic_windows_for(snapshot, service)
     if not windows or not all(window in traffic for window in windows):
         return None
@@ -115,6 +114,7 @@ def _is_changing(snapshot: Snapshot, service: Service) -> bool:
 
 
 def _needs_baseline(snapshot: Snapshot, service: Service) -> bool:
+    """Whether the stack's 5xx rates may fail the service's update, so that the rates before it must be recorded."""
     config = service.spec.update
     can_fail = config.failure_action != types.FAILURE_ACTION_CONTINUE and config.max_failure_ratio < 1
     has_own_update = not is_job(service.spec) and main_of(snapshot, service.id) is None
@@ -198,9 +198,10 @@ def _find_verdict(
 
 
 def _counted_rates(snapshot: Snapshot, service: Service, site: Service, traffic: SiteTraffic) -> dict[float, ErrorRate]:
-    """The 5xx rate of `site` in each time window, by the window's length in seconds.
+    """The 5xx rate of the routed service `site` in each time window, by the window's length in seconds.
 
-    A migration may break the old version, and no rollback undoes it. So after a job, the site's old tasks do not count."""
+    A migration may break the old version, and no rollback undoes it. So after a job, the responses of old tasks are
+    ignored."""
     follows_job = any(
         _has_job_run_since_change(snapshot, job, service) for job in services_in_same_stack(snapshot, service)
     )

@@ -1,7 +1,7 @@
 """Reconciles one slot: restarts and replaces its tasks.
 
-There are three ways to replace a task. The desired states of the slot's tasks show which one is under way, so a new leader
-can continue it.
+A task's *successor* is the next task of its slot. There are three ways to replace a task by its successor. The desired
+states of the slot's tasks show which one is under way, so a new leader can continue it.
 
 * *Prepared* (stop-first updates, drained nodes): the successor's desired state is READY. Its node prepares it while the old
   task still serves. When it is ready and the `HandoverLimiter` allows it, the old task stops. Then the successor's desired
@@ -68,9 +68,8 @@ from orchestrator.core.store.states import (
 from orchestrator.core.volumes import anonymous
 from orchestrator.core.volumes.directories import directories_of
 
-DRAIN_GRACE_PERIOD = (
-    30.0  # seconds that a task which must leave its node may keep serving while its successor is prepared
-)
+# The seconds that a task which must leave its node may keep serving while its successor is prepared.
+DRAIN_GRACE_PERIOD = 30.0
 
 
 _NOTHING = Decision()
@@ -124,7 +123,9 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
 
 
 def _advance_takeover(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:
-    """Takes the next step towards making the newest task the slot's only one. Its node must be up and not draining."""
+    """Takes the next step in replacing the slot's older tasks by its newest one.
+
+    The newest task's node must be up and not draining."""
     newest = slot.newest
     if _would_lose_data(view, slot, older):
         plan.changes += [stop(newest)] if older else [stop(newest), _create_successor(view, slot, newest, older, 0)]
@@ -194,7 +195,9 @@ def _has_paused_update_by_errors(view: ServiceView, task: Task) -> bool:
 
 
 def _serving_old_revision(view: ServiceView) -> str:
-    """The newest old revision that still serves, and that can get more tasks. Empty if there is none."""
+    """The id of the newest old revision that still has a serving task, and whose secrets and other objects still exist.
+
+    Empty if there is none."""
     tasks = view.snapshot.tasks.of_service(view.service.id)
     serving = {task.revision_id for task in tasks if is_serving(task) and not task.canary and not task.verdict.failure}
     old = [view.snapshot.revisions[id_] for id_ in serving if view.spec_is_old(id_) and id_ in view.snapshot.revisions]
@@ -268,10 +271,11 @@ def _replace_draining(view: ServiceView, slot: Slot, newest: Task, older: list[T
 
 
 def _drain_order(view: ServiceView, task: Task) -> UpdateOrder.ValueType:
-    """The order in which a task on a drained node is replaced.
+    """Whether a task on a drained node is replaced start-first or stop-first.
 
-    This is the service's order. If it names none and the host shuts down, the successor starts first, so that a single replica
-    keeps serving. But two tasks of a slot must not write to the same files, or do the work of a job twice."""
+    This is the service's update order. If the service names none and the host shuts down, the successor starts first,
+    so that a single replica keeps serving. That does not apply to a job, or if both tasks would write to the same
+    files."""
     order = active_update_config(view.service).order or view.default_order
     if order or not view.is_shutting_down(task) or is_job(view.service.spec):
         return order
@@ -290,7 +294,7 @@ def _hand_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, 
 
 
 def _enforce_drain(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> bool:
-    """Stops the tasks that must leave their nodes, if their grace period is over or no node can take the successor.
+    """Stops the old tasks that cannot stay on a draining node, once their time is up or no node can take the successor.
 
     Returns whether any of the `older` tasks is on a drained node."""
     drained = [task for task in older if view.node_condition(task) is NodeCondition.DRAINING]

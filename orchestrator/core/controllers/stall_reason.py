@@ -118,9 +118,9 @@ def _why_not_running(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: 
 
 
 def _describe_lease_wait(snapshot: Snapshot, ready: Task) -> str:
-    """Why a task in the state READY waits for another task's lease.
+    """Why a task in the state READY cannot start: an old task's lease, its permission to run, has not ended yet.
 
-    Empty if it does not, or if it only waits for the normal stop of its own predecessor."""
+    Empty if there is no such task, or if the wait is only for the normal stop of its own predecessor."""
     old = awaited_predecessor(snapshot, ready) if ready.lease and ready.status.state == TASK_STATE_READY else None
     if old is None:
         return ""

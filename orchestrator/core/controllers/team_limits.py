@@ -24,9 +24,10 @@ def renew_limits(snapshot: Snapshot) -> Iterator[Change]:
 
 
 def _replacement_limits(old: TaskLimits, new: TaskLimits) -> TaskLimits:
-    """The limits that replace a task's `old` ones.
+    """The team limits to store in a task that has `old`, if its team now has `new`.
 
-    Lifted egress rules become empty ones, because a node keeps a task's last rules until the task has stopped."""
+    If the team no longer has egress rules, the task gets an empty set of rules. Without that field, its node would keep
+    the last rules until the task has stopped."""
     if new.HasField("egress") or not old.HasField("egress"):
         return new
     lifted = TaskLimits(egress=Egress())

@@ -2,17 +2,18 @@
 
 The whole state of an update is in the store: in the service and its tasks. These terms describe a slot:
 
-* *dirty*: its newest task has an old spec.
+* *outdated*: its newest task has an old spec.
 * *in flight*: it got a new task, and this task has not taken over yet or the update's delay has not passed. At most
   `parallelism` slots are in flight. With routes, a slot also stays in flight until its new task has a verdict (`judging`).
   Slots whose new task cannot be placed do not count, so that the others proceed as far as `disruption` allows.
-* *failed*: `services.verdicts` says so.
+* *failed*: its new task has crashed or failed a check (`services.verdicts`).
+* *vacant*: it does not serve, and its new task fits no node (`disruption`).
 
-An update is complete when no slot is dirty or in flight and the last monitor period is over. It does not wait for the delay
-after its last slot. A rollback is complete even if some slots are vacant (`disruption`), but not if all are.
+An update is complete when no slot is outdated or in flight and the last monitor period is over. It does not wait for the delay
+after its last slot. A rollback is complete even if some slots are vacant, but not if all are.
 
-The first new tasks of a background worker get a longer trial (`services.watching`). Meanwhile only unhealthy slots get
-new tasks.
+If tasks have neither a port nor a health check, the first new one is monitored for longer (`services.watching`).
+Meanwhile only unhealthy slots get new tasks.
 
 An update also fails if that of another service of its quorum fails before this one has replaced its members, or if the visitors
 of its stack get errors (`site_judging`), or if a release condition fires (`alert_judging`).
@@ -125,8 +126,8 @@ def _resume_rollback(view: ServiceView) -> UpdateDecision:
 def _changes_nodes(view: ServiceView) -> bool:
     """Whether a global service has a new spec that may differ only in the nodes that it allows.
 
-    Such a change starts an update too, so that `nodes_keeping_old_tasks` can tell it from a later change of a node's
-    labels."""
+    Such a change starts an update, although it may replace no task. Otherwise `nodes_keeping_old_tasks` could not tell
+    it from a later change of a node's labels."""
     service = view.service
     if service.update_status.state or view.revision.number == 1 or not keeps_old_tasks(service):
         return False
@@ -209,8 +210,7 @@ def _await_site_verdict(view: ServiceView, service: Service) -> float | None:
 def _slots_to_begin(view: ServiceView, candidates: list[Slot], progress: _UpdateState, most: int) -> list[Slot]:
     """The candidate slots whose update begins now, so that at most `most` slots are being updated.
 
-    A new task in READY may be waiting for a broken slot to serve again. So broken slots may begin even if such tasks
-    use up the limit."""
+    Broken slots may exceed that limit by the number of new tasks in READY, which may be waiting for them to serve again."""
     room = most - progress.in_flight
     if progress.unplaced >= MAX_UNPLACED:
         return []

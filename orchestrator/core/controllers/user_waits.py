@@ -1,5 +1,5 @@
-"""Finds tasks whose wait only a user can end: by choosing among a volume's conflicting contents, or by giving up those
-of a removed node.
+"""Finds tasks whose wait only a user can end: by choosing among conflicting versions of a volume's files, or by giving up
+the files on a removed node.
 
 A command returns instead of waiting for such a task. The wait is not a failure, so no update or release rolls back for
 it.
@@ -49,10 +49,10 @@ def _with_awaited_services(snapshot: Snapshot, services: Iterable[Service], now:
 
 
 def _tasks_awaiting_user(snapshot: Snapshot, service: Service, now: float) -> list[Task]:
-    """The service's tasks that wait for a user.
+    """The service's tasks that cannot start until a user decides about their volumes.
 
-    It leaves out those that an update is about to replace, and those that a change does not wait for."""
-    found = {task.id for task in snapshot.tasks.with_problems(service.id) if needs_user(task) and is_live(task)}
+    Omits the tasks that an update is about to replace, and those that a change does not wait for."""
+    found = {task.id for task in snapshot.tasks.troubled(service.id) if needs_user(task) and is_live(task)}
     if not found or service.stopped or (revision := snapshot.revisions.get(service.revision_id)) is None:
         return []
     progress = measure(snapshot, service, service.update_status, now)

@@ -2,7 +2,7 @@
 
 If the node has no room, the task may still get the place of its predecessor in the slot. Then it starts after its predecessor
 has stopped (desired state READY), even if the service's tasks should start first. Only in that place may it use the memory
-that the host reserves (`reserve`).
+that the host reserves (`reserve`). A node's *tally* counts its tasks and free resources.
 """
 
 from collections.abc import Callable, Iterable
@@ -77,10 +77,9 @@ class Assigner:
         return None
 
     def _was_planned_with_main_task(self, task: Task, found: NodeTally) -> bool:
-        """Whether this is a sidecar that was planned for when its main task got this node, and may be assigned at once.
+        """Whether this is a sidecar that may skip the node's checks, because they included it when its main task was placed.
 
-        It may not if it avoids a service there, or if its predecessor still holds the generic resources that it
-        needs."""
+        It may not if it avoids a service there, or if its predecessor still holds the generic resources that it needs."""
         partner = self.snapshot.tasks.get(task.partner_id)
         is_listed = partner is not None and task.revision_id in partner.sidecars
         if not is_listed or found.conflicts(task.service_name, self.demand.avoid):
@@ -120,6 +119,7 @@ class Assigner:
         return None
 
     def _fits_without(self, task: Task, other: Task, found: NodeTally) -> bool:
+        """Whether `task` would fit on the node after its predecessor `other` has stopped."""
         old = pod_revision_of(self.snapshot, other)
         if old is None:
             return False
@@ -160,7 +160,7 @@ class Assigner:
         return self.assign(prepared, found, leaving)
 
     def assign(self, task: Task, found: NodeTally, leaving: Task | None = None) -> Change:
-        """Assigns a task to a node. It may take over the resources of `leaving`."""
+        """Assigns a task to a node. The task may take over the generic resources of its predecessor `leaving`."""
         assigned = copy_of(task)
         if self.demand.resources.generic or self.demand.resources.shared:
             own = self.snapshot.revisions[task.revision_id].spec.task.reservations

@@ -35,7 +35,7 @@ class _BlockedUpdate:
 def break_deadlock(
     snapshot: Snapshot, pending: Iterable[Task], decided: Iterable[Change], cache: NodeCache
 ) -> list[Change]:
-    """Stops old tasks if two updates keep each other from their nodes.
+    """Stops old tasks if two updates cannot place their new tasks, because each avoids the other's old tasks.
 
     It stops as few tasks as possible. `decided` is the scheduler's changes for the `pending` tasks in this step."""
     ways: list[list[Task]] = []
@@ -47,9 +47,9 @@ def break_deadlock(
 
 
 def _endangers_quorum(snapshot: Snapshot, tasks: Sequence[Task]) -> bool:
-    """Whether stopping these tasks would endanger their quorum.
+    """Whether stopping these tasks could cost their quorum, such as an etcd cluster, its majority.
 
-    A member leaves its node only alone, and while all others are healthy."""
+    A member may leave its node only alone, and while all others are healthy."""
     service = snapshot.services.get(tasks[0].service_id)
     if service is None or (quorum := quorum_of(service.spec)) is None or not any(map(is_serving, tasks)):
         return False
@@ -59,7 +59,7 @@ def _endangers_quorum(snapshot: Snapshot, tasks: Sequence[Task]) -> bool:
 def _blocked_updates(
     snapshot: Snapshot, pending: Iterable[Task], decided: Iterable[Change], cache: NodeCache
 ) -> list[_BlockedUpdate]:
-    """The updates whose new tasks found no node. Only services that avoid others or are avoided count."""
+    """The updates whose new tasks found no node, among the services that avoid others or are avoided (`--avoid`)."""
     waiting = [task for task in pending if is_unplaceable(task)]
     changed = {id_ for _, id_ in map(key_of_change, decided)} if waiting else set()
     updates: dict[str, _BlockedUpdate] = {}
@@ -75,8 +75,9 @@ def _blocked_updates(
 
 
 def _blocking_tasks_by_node(snapshot: Snapshot, update: _BlockedUpdate, *, of: _BlockedUpdate) -> Iterator[list[Task]]:
-    """Yields the old tasks of `update` that are the only obstacle for the new task of `of` on a node, one list per
-    node."""
+    """Yields one list for each node where only old tasks of `update` keep out the new task of the update `of`.
+
+    The list has these old tasks."""
     for old in update.old:
         node = snapshot.nodes[old.node_id]
         is_avoided = old.service_name in tally_node(snapshot, node).conflicts(

@@ -1,4 +1,4 @@
-"""Chooses the node where the tasks of a volume start without its contents."""
+"""Chooses the node where the tasks of a volume start with an empty volume, because its files are given up."""
 
 from collections.abc import Iterator, Sequence
 

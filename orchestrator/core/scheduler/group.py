@@ -4,8 +4,9 @@
 other gets another node (`placement`). No constraint changes that. A volume with copies or backups has one primary node for
 all tasks, and the first task's node becomes it.
 
-Whatever chose the node, a task waits for the task that it replaces (`writers`) and for the current contents (`admission`).
-On an isolated node it gets closed egress, or waits (`isolated_nodes`).
+Whatever chose the node, a task waits until the task that it replaces has stopped writing (`writers`), and until the node has
+the volume's current files (`admission`). While a restored swarm is on standby, its new nodes are *isolated*. There a task's
+outgoing connections are blocked, or it waits (`isolated_nodes`).
 """
 
 from collections.abc import Generator, Iterable, Sequence
@@ -93,8 +94,9 @@ class RevisionGroup:
 
     @cached_property
     def _why_volumes_unknown(self) -> str:
-        """Why the revision's tasks must wait after a recovery: a node has yet to report its volumes. Empty
-        otherwise."""
+        """Why tasks with volumes must wait after a recovery of the swarm: a node has yet to report its volumes.
+
+        Empty if they need not wait."""
         has_volumes = any(local_volumes(self.snapshot, self.spec, with_fresh=False))
         awaited = awaited_node(self.snapshot) if has_volumes else None
         return "" if awaited is None else f"waits for {node_name(awaited)} to report its volumes after a recovery"
@@ -204,8 +206,7 @@ class RevisionGroup:
         return why_missing(self.snapshot, task, self.spec, node) if is_up else None
 
     def _admit(self, tasks: Sequence[Task], changes: Iterable[Change]) -> Iterable[Change]:
-        """Yields the changes, but turns an assignment into a wait if the task must not start or use its volumes
-        there."""
+        """Yields the changes, but leaves a task pending if it must not start or use its volumes on the chosen node."""
         waiting = {task.id: task for task in tasks}
         for change in changes:
             if isinstance(change, Update) and isinstance(assigned := change.object, Task):

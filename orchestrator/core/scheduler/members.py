@@ -1,5 +1,7 @@
 """Keeps the members of a quorum apart: on different nodes, and then in different zones.
 
+A *quorum* is a group of slots, its *members*, that works only while a majority is healthy, as in etcd.
+
 The scheduler, drains and rebalancing all rank nodes by `MemberCounts`. It is only a preference, so a member that has no node to
 itself still runs.
 """
@@ -48,9 +50,10 @@ class MemberCounts:
 def ranking_for_move(
     snapshot: Snapshot, service: Service, leaving: Collection[MemberId]
 ) -> Callable[[Node], list[int]]:
-    """Ranks nodes for slots that move with their volumes, as the scheduler ranks them for a new task. The lowest is best.
+    """Returns a sort key that ranks target nodes for slots that move with their volumes. The lowest is best.
 
-    The other members of a quorum count first, and then the service's other replicas."""
+    As for a new task, it prefers nodes without other members of the quorum, and then those with few of the service's
+    replicas."""
     places = destinations(snapshot, service)
     crowds = MemberCounts(snapshot, places if forms_quorum(snapshot, service) else {}, leaving)
     replicas = (node_id for id_, node_id in places.items() if node_id and id_[0] == service.id and id_ not in leaving)

@@ -31,7 +31,7 @@ class MoveReservations:
     faults: Faults
 
     def claims_against(self, tasks: Sequence[Task]) -> Iterator[Claim]:
-        """Yields the reservations that these tasks must leave free.
+        """Yields the resources that these tasks must leave free for tasks whose volumes are moving.
 
         If a task's own volumes have arrived, its reservation is dropped, so that it can use those resources."""
         if not self._arrivals:

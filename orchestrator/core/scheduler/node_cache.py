@@ -27,14 +27,15 @@ STEP = "the scheduler"
 
 
 class HeldClaim(NamedTuple):
-    """A reservation that is currently counted against a node's free resources, with the generic resources it has
-    got."""
+    """A reservation that is subtracted from a node's free resources at present, and the devices that it has got."""
 
     claim: Claim
     devices: list[GenericResource]
 
 
 class NodeCache:
+    """Caches each node's tasks and free resources, and the rankings of nodes, between steps of the scheduler."""
+
     def __init__(self, small: float = SMALL) -> None:
         self.small = small
         self.tallies: dict[str, NodeTally] = {}
@@ -66,8 +67,8 @@ class NodeCache:
                 self.touch(snapshot.tasks[id_].node_id)  # a task that stops counts less
 
     def effort(self, snapshot: Snapshot) -> int:
-        """How many groups of tasks `count` will look at."""
-        return sum(len(snapshot.tasks.count_resource_holders(node_id)) for node_id in self._uncounted(snapshot))
+        """Roughly how much work it is to count the changed nodes again, in groups of similar tasks."""
+        return sum(len(snapshot.tasks.loads(node_id)) for node_id in self._uncounted(snapshot))
 
     def _uncounted(self, snapshot: Snapshot) -> Iterable[str]:
         return self._touched if self.tallies else snapshot.nodes.ids()
@@ -115,8 +116,7 @@ class NodeCache:
             outdated.add(node_id)
 
     def hold(self, claim: Claim) -> HeldClaim | None:
-        """Subtracts a reservation from its node's free resources. None if the node is gone, or no longer has them
-        free."""
+        """Subtracts a reservation from its node's free resources. Returns None if the node is gone or lacks them."""
         found = self.tallies.get(claim.task.node_id)
         if found is None or (devices := found.hold(claim)) is None:
             return None
@@ -139,7 +139,7 @@ class NodeCache:
                 self.release(hold)
 
     def put(self, found: NodeTally) -> None:
-        """Ranks a changed node again in the ranking that `tree` returned last."""
+        """Updates a changed node's position in the ranking of nodes that was used last."""
         tree, outdated = next(reversed(self._trees.values()))
         tree.put(found)
         outdated.discard(found.node.id)
@@ -149,7 +149,7 @@ class NodeCache:
         return [self.tallies[node_id] for node_id in self._nodes_of.get(service_id, ())]
 
     def tree(self, request: PlacementRequest, demand: Demand) -> SpreadTree:
-        """The suitable nodes, ranked for `request`. Valid until the next call."""
+        """The nodes that meet `demand`, ranked for the tasks of `request`. The result is valid until the next call."""
         revision = request.revision
         is_small = len(self._nodes_of.get(revision.service_id, ())) <= self.small * len(self.tallies)
         shares = is_small and revision.spec.name not in self.avoided

@@ -47,8 +47,9 @@ class Placement:
             yield from self._place_with_same_ports(list(alike), ports)
 
     def place_beside(self, task: Task, partner: Service) -> Iterable[Change]:
-        """Assigns a sidecar that is not part of a pod to the node where most tasks of the service `partner` lack
-        one."""
+        """Assigns a sidecar that is not part of a pod to a node that runs the service `partner`.
+
+        It prefers the node where the most tasks of `partner` lack this sidecar."""
 
         def rank(found: NodeTally) -> tuple[int, str]:
             return found.by_revision.get(self.revision.id, 0) - found.by_service[partner.id], found.node.id
@@ -61,7 +62,7 @@ class Placement:
         return self.assigner.wait(task, Waiting(f"must run beside a task of {partner.spec.name}; {why}"))
 
     def _place_with_same_ports(self, tasks: Sequence[Task], ports: tuple[PortKey, ...]) -> Iterable[Change]:
-        """Places tasks that any node may get, and that need the same host ports."""
+        """Assigns each task to the best node, or lets it wait. The tasks need the same host ports, and no particular node."""
         demand, unread, why_not = self.demand, Refusals(), self.cache.explanations
         retries = any(task.consecutive_failures for task in tasks)
         avoided = avoided_nodes(self.snapshot, self.revision, self.assigner.now) if retries else {}

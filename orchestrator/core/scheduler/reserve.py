@@ -1,7 +1,7 @@
 """Decides which tasks may use the memory that a host reserves for itself. Pure.
 
 The reserve keeps further tasks off a node. But the node's tasks may have reserved that memory already, because the reserve
-came or grew after them. Their successors must still fit, or a crash or a reboot would end a database for good. So a task may
+came or grew after them. Their successors must still fit, or a database would never start again after a crash. So a task may
 use the reserve on the node where its slot was last, if it reserves no more memory than its predecessor. So may the task of a
 rollback, because the failed update may have lowered the reservation.
 """
@@ -27,5 +27,5 @@ def node_with_usable_reserve(snapshot: Snapshot, task: Task, wanted: Resources) 
 
 
 def with_reserve_as_free(found: NodeTally) -> NodeTally:
-    """A read-only copy of the node's tally that adds the host's reserved memory to the free memory."""
+    """A read-only copy of the node's counts, in which the memory that the host reserves for itself is free too."""
     return replace(found, memory_bytes=found.memory_bytes + found.node.description.memory_reserve_bytes)

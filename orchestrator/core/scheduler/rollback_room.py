@@ -63,6 +63,6 @@ class RollbackReservations:
         }
 
     def _rollback_unit_of(self, spec: ServiceSpec) -> tuple[str, str]:
-        """Names what is undone together: a stack during its release, or else one service."""
+        """Names what a rollback would undo: the service's whole stack during a release, or else the service alone."""
         stack = spec.labels.get(STACK_LABEL, "")
         return ("stack", stack) if stack in self._stacks_in_release else ("service", spec.name)

@@ -101,7 +101,7 @@ class Spread:
 
 
 class PlacementRequest(NamedTuple):
-    """The tasks to place, and what affects their ranking of nodes."""
+    """The revision of the tasks to place, and what else affects how nodes rank for them."""
 
     revision: ServiceRevision
     avoided: Mapping[str, int]  # see `avoided_nodes`
@@ -118,8 +118,7 @@ class _Branch:
 
 
 class SpreadTree:
-    """Ranks the nodes that can run the tasks of one revision. `put` a node again after its tasks or resources
-    change."""
+    """Ranks the nodes that can run the tasks of one revision. Rank a node again after its tasks or resources change."""
 
     def __init__(self, request: PlacementRequest) -> None:
         self.request = request
@@ -169,9 +168,9 @@ class SpreadTree:
                 branch.tasks -= tasks
 
     def best(self, refuses: Refuses, *, last_resort: str = "") -> NodeTally | None:
-        """The best node that is not refused, or None. A refused node is not offered again until it is `put` again.
+        """The best node that `refuses` does not reject, or None. A rejected node stays out until it is ranked again.
 
-        The node `last_resort` comes last."""
+        The node `last_resort` is chosen only if no other is left."""
         found = self._best_in(self._root, refuses)
         if found is None or found.node.id != last_resort:
             return found

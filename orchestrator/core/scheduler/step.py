@@ -64,7 +64,7 @@ def step(
     new_primaries: dict[str, Volume] = {}
     displaced: set[str] = set()
     members: dict[MemberId, str] = {}
-    tried: set[str] = set()  # no task may stop for one that was set aside
+    tried: set[str] = set()  # no task may stop for one whose placement raised an exception
     wakes: list[float] = []
     successors, rollback_room = Successors(snapshot, cache), RollbackReservations(snapshot, faults)
     writers, move_room = OldWriters(snapshot), MoveReservations(snapshot, faults)

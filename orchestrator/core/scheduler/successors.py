@@ -20,16 +20,17 @@ type Groups = Sequence[tuple[ServiceRevision, list[Task]]]
 
 @dataclass
 class Successors:
-    """The waiting tasks for which their predecessors' resources are reserved."""
+    """Reserves the resources of exited tasks for the tasks that replace them, during one step of the scheduler."""
 
     snapshot: Snapshot
     cache: NodeCache
     held: dict[str, HeldClaim] = field(default_factory=dict)  # by the id of the successor
 
     def hold_claims(self, groups: Groups, faults: Faults) -> Groups:
-        """Reserves the resources of each slot's exited task, and returns the tasks that must be placed first.
+        """Reserves the resources of each slot's exited task for its successor, and returns the tasks to place first.
 
-        Those include sidecars, because nothing reserves the resources that their main tasks have found for them."""
+        These are the successors, and also sidecars, because nothing reserves the resources that were planned for a
+        sidecar."""
         claims: dict[str, Claim] = {}
         for revision, tasks in groups:
             with faults.guard(STEP, kinds.SERVICE, revision.service_id):

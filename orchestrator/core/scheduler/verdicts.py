@@ -16,7 +16,7 @@ from orchestrator.core.volumes.companions import companions
 class PlacementVerdict:
     """Whether one node can take another task of a service.
 
-    `refusal` completes a sentence that begins with the node. It is empty if the node can take another task."""
+    `refusal` says why not, worded to follow the node's name. It is empty if the node can take another task."""
 
     node: Node
     tasks: int  # live tasks of the service

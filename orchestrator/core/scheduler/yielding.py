@@ -1,4 +1,4 @@
-"""Stops tasks with low `priority`, because they must never keep another task from a node. Pure.
+"""Preempts tasks with low `priority`, such as those of cloned stacks. They must never keep another task off a node. Pure.
 
 The scheduler ignores their reservations of CPUs and memory, because nodes give them only what others leave
 (`agent.runtime.order`). GPUs and other generic resources cannot be divided that way. So these tasks are placed last,

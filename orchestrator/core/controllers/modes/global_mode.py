@@ -72,7 +72,7 @@ class Global(Mode):
         return Arrangement(changes, [slot for slot in slots if slot.current and slot.key in running])
 
     def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        """Keeps the slots on ready nodes, and stops the tasks on removed or drained ones.
+        """While the service waits for a dependency, keeps its slots on ready nodes, and empties removed or drained ones.
 
         A task on a node that is gone, drained or down gets no successor, which would be on the same node."""
         go, stay = [], []
@@ -103,7 +103,7 @@ def _stop_slots(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
 
 
 def nodes_keeping_old_tasks(snapshot: Snapshot, service: Service) -> set[str]:
-    """The ids of the nodes that keep their old tasks although the update excludes them.
+    """The ids of the nodes that keep a global service's old tasks, although the new spec no longer allows these nodes.
 
     They keep the tasks only until a task of the new spec has found a node."""
     revision = snapshot.revisions.get(service.revision_id)
@@ -146,9 +146,9 @@ def keeps_old_tasks(service: Service) -> bool:
 
 
 def _has_found_node(task: Task) -> bool:
-    """Whether the task has found a node.
+    """Whether the task is assigned, or has a suitable node and only waits for data or an address.
 
-    That includes a task that waits for data or an address, because an old task may hold that."""
+    An old task may hold that data or address, so it must not wait for this task."""
     is_refused = cause_of(task.status) == TASK_CAUSE_NO_SUITABLE_NODE
     return task.status.state >= TASK_STATE_ASSIGNED or (is_unplaceable(task) and not is_refused)
 
@@ -178,7 +178,7 @@ def nodes_to_run_on(snapshot: Snapshot, service: Service, used: Collection[SlotK
 def _count_suitable_nodes(snapshot: Snapshot, service: Service) -> tuple[int, list[str]]:
     """The number of active nodes and the ids of the paused ones, among the suitable nodes that are up.
 
-    Every service listing needs this, and nodes seldom change. So the result is cached for the life of the table."""
+    Every service listing needs this, and nodes seldom change. So the result is cached until a node changes."""
     known = _SUITABLE.setdefault(snapshot.nodes, {})
     key = service.spec.task.placement.SerializeToString(), *constraints_of(snapshot, service.spec)
     if key not in known:
@@ -192,7 +192,9 @@ def _count_suitable_nodes(snapshot: Snapshot, service: Service) -> tuple[int, li
 def _allowed_nodes(
     snapshot: Snapshot, nodes: Iterable[Node], spec: ServiceSpec, task: Task | None = None
 ) -> dict[str, Node]:
-    """The nodes that may keep a task with this spec, by id. For a given `task`, the former names of its host count too."""
+    """The nodes that may keep a task with this spec, by id.
+
+    With `task`, a node is also allowed if it met a hostname constraint before its host was renamed."""
     placement = spec.task.placement
     constraints = [parse_constraint(text) for text in constraints_of(snapshot, spec)]
     return {

@@ -44,8 +44,9 @@ class JobMode(Mode):
 
     @abstractmethod
     def places(self, snapshot: Snapshot, service: Service, used: Collection[Place]) -> list[Place]:
-        """The slots that an open run should have, as slot numbers or node ids. `used` contains those that have
-        tasks."""
+        """The slots that an unfinished run of the job should have, as slot numbers or node ids.
+
+        `used` contains the slots that have tasks."""
 
     def max_concurrent(self, service: Service) -> int:
         """How many tasks of a run may be active at the same time."""

@@ -19,7 +19,7 @@ from orchestrator.core.store.states import is_healthy, is_wanted
 
 
 class Arrangement(NamedTuple):
-    """The slots that a service should have."""
+    """The changes that give a service the right slots, and the slots that it keeps."""
 
     changes: list[Change]  # create tasks for new slots and stop the tasks of surplus slots
     stay: list[Slot]  # the slots to keep; their tasks are restarted and updated
@@ -44,7 +44,7 @@ class Mode(ABC):
         """Adds or removes slots to reach the desired number. `slots` contains those that the round looks at."""
 
     def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        """Runs instead of `arrange` while the service waits for a dependency.
+        """Decides the slots while the service waits for a dependency, instead of `arrange`.
 
         The service's tasks keep running, but a job starts no task."""
         return Arrangement([], list(slots) if self.updates_slots else [])
@@ -54,7 +54,7 @@ class Mode(ABC):
         return is_healthy(task) and task.status.cause != TASK_CAUSE_OPENING_PORTS
 
     def completed(self, snapshot: Snapshot, service: Service) -> int:
-        """How many slots are done: their task completed, and completed tasks are not restarted. For a job, in its last run."""
+        """How many slots have a task that completed and will not be restarted. For a job, only in its last run."""
         if service.spec.task.restart.condition not in (RESTART_CONDITION_NONE, RESTART_CONDITION_ON_FAILURE):
             return 0
         if not snapshot.tasks.any_completed(service.id):
@@ -63,9 +63,9 @@ class Mode(ABC):
         return sum(is_wanted(task) and task.status.state == TASK_STATE_COMPLETE for task in newest)
 
     def awaited(self, state: ServiceState, slots: Sequence[Slot]) -> Sequence[Slot] | None:
-        """The slots that must reach their goal before a change of the service has converged. Leaves out slots on lost nodes.
+        """The slots whose tasks must be healthy or complete before a change of the service has converged.
 
-        None if the change affects only future runs of a scheduled job."""
+        Omits slots on lost nodes. None if the change affects only future runs of a scheduled job."""
         own = (slot for slot in slots if slot.current and slot.is_canary == state.is_canary)
         return [slot for slot in own if state.node_condition(slot.newest) is not NodeCondition.LOST]
 

@@ -35,9 +35,9 @@ class Replicated(Mode):
         return current_replicas(main_of(snapshot, service.id) or service)
 
     def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        """Keeps the slots while the service waits for another one.
+        """Keeps the slots while the service waits for a dependency.
 
-        Autoscaling may still drop replicas, because a dependency may wait for their reservations."""
+        Autoscaling may still drop replicas, because the dependency may need the resources that they reserve."""
         if is_autoscaled(view.service.spec) and len(slots) + len(view.idle) > current_replicas(view.service):
             return self.arrange(view, slots)
         return super().hold(view, slots)

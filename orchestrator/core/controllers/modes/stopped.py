@@ -29,9 +29,9 @@ class Stopped(Mode):
 
 
 def shorten_grace(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
-    """Shortens the grace period of the tasks that stop for the restore of a stack.
+    """Shortens the grace period of the tasks that stop because their stack is being restored from a backup.
 
-    The restore discards what they still do, so the site need not stay down for that."""
+    The restore overwrites whatever they still write, so a long wait for them would only extend the downtime."""
     if not view.service.restore_stop.stack:
         return []
     tasks = [copy_of(task) for slot in slots for task in slot.leaving if not task.has_short_grace]
@@ -41,15 +41,14 @@ def shorten_grace(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
 
 
 def restore_stop_expires_at(service: Service) -> float | None:
-    """The wall-clock time at which a service that a restore has stopped starts again, unless the restore renews its
-    lease.
+    """The wall-clock time at which a service starts again that a restore from a backup has stopped.
 
-    None if no restore holds such a lease."""
+    The restore's client keeps postponing this time while it works. None if no restore has set such a time."""
     return seconds_of(service.restore_stop.until) or None
 
 
 def with_stopped(service: Service, stopped: bool) -> Service:
-    """A copy of the service that is stopped or started. The lease of a restore that had stopped it is removed."""
+    """A copy of the service that is stopped or started. It no longer records that a restore has stopped it."""
     changed = copy_of(service)
     changed.ClearField("restore_stop")
     if service.stopped != stopped:

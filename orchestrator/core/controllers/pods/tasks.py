@@ -103,7 +103,9 @@ def _create_sidecar_task(view: ServiceView, partner: Task, revision_id: str, fai
 
 
 def update_sidecar_lists(state: ServiceState, slots: list[Slot]) -> Iterator[Change]:
-    """Corrects `Task.sidecars` of a service's tasks. It becomes empty if the service has no pod any more."""
+    """Updates `Task.sidecars` of a service's tasks, which lists the revisions of the sidecars that run beside each.
+
+    The list becomes empty if the service has no sidecars any more."""
     for slot in slots:
         for task in slot.current:
             if not task.sidecars and not state.sidecars:

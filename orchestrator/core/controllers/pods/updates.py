@@ -1,6 +1,6 @@
-"""A pod has one update, with the settings of its main service.
+"""A *pod*, a main service and its sidecars, has one update with the settings of the main service.
 
-A task of the main service is dirty if it lists an old revision of a sidecar, so `controllers.updates` replaces whole pods.
+A task of the main service is outdated if it lists an old revision of a sidecar, so `controllers.updates` replaces whole pods.
 A changed sidecar also has an update status, for its users and its release. All changed services complete together, roll back
 together, or pause together.
 """
@@ -51,7 +51,9 @@ def _has_changed_since(state: ServiceState, sidecar: Service) -> bool:
 
 
 def failed_task_in_pod(state: ServiceState, service: Service, slot: Slot) -> Task | None:
-    """A failed new task of the slot, or a failed sidecar of one. `service` has the status of the update."""
+    """A new task of the slot that has failed, or a failed sidecar of such a task. None if there is neither.
+
+    `service` is the main service, with the current status of its update."""
     if not state.sidecars:
         return failed_task(service, slot.tasks, state.now)
     tasks = [task for task in slot.tasks if not state.old_sidecars(task)]

@@ -1,5 +1,7 @@
 """Begins the moves of volumes that follow from drains, constraints and full nodes, not from a user's command. Pure.
 
+A *group* is a set of volumes on one node that must move together. An `Owner` names a slot by service id and number.
+
 * A drained node that is up loses every volume that may move (`volumes.departures`), whenever a target has room for its tasks.
 * A task's volumes move if its constraints exclude their node, or if they are on several nodes. But no other slot may
   use that data. A directory of the host never moves, so the volumes of its slot come to it.
@@ -222,7 +224,7 @@ class Evictions:
     def _gather(self, groups: Sequence[Group], staying: Sequence[Node], allowed: Collection[str]) -> None:
         """Moves the groups of volumes to one node. It prefers an `allowed` node that already has one of them.
 
-        The nodes in `staying` have data that cannot move. Unless each of them is the chosen node, nothing moves."""
+        The nodes in `staying` have data that cannot move. So nothing moves if any of them is not the chosen node."""
         anchor = next((node for node in (*staying, *(group.node for group in groups)) if node.id in allowed), None)
         if any(node is not anchor for node in staying):
             self.is_blocked = True
@@ -265,6 +267,7 @@ def _has_home_elsewhere(snapshot: Snapshot, name: str, node: Node) -> bool:
 
 
 def _awaits_data(task: Task) -> bool:
+    """Whether a replicated service's task is pending because of where its data is."""
     return bool(task.slot) and task.status.cause == TASK_CAUSE_AWAITS_DATA and is_live(task)
 
 

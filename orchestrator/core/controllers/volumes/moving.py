@@ -1,13 +1,17 @@
 """Carries out the move of a volume. Pure.
 
-A volume's *primary* is the node whose contents are in use. `next_node_id` names the new primary, which gets a copy
-while the tasks run. When it has a recent copy, and the old primary has compared that with the volume, `leaving_since`
-stops the tasks. The old primary sends the rest, and the new one reports a complete copy (`settled`). Then it becomes
-the primary. If anything fails before that, the old primary stays, and the tasks start there again. A move does not wait
-for the comparison while the old primary is unfit or shuts down. It survives if either node misses its heartbeats for a
-short time. Slow services stop before the others (`stopping`). While the tasks stop, the lease is still renewed
-(`keeps_lease`), unless the old primary is lost or unfit. Just before they stop, the target must still have room for
-them.
+A volume's *primary* is the node whose files are in use. A move has these steps:
+
+1. The target node (`next_node_id`) gets a copy while the tasks run.
+2. The primary compares the checksums of that copy with its own. It skips this if it shuts down, or if it is *unfit*,
+   that is, its disk or tunnels do not work.
+3. If the target still has room for the tasks, they stop (`leaving_since`), those of slow services first (`stopping`).
+   Meanwhile the primary's *lease*, its permission to run them, is still renewed (`keeps_lease`), unless the node is lost
+   or unfit.
+4. The primary sends the rest. When the target reports a complete copy (`settled`), it becomes the primary.
+
+If anything fails before that, the old primary stays, and the tasks start there again. A move survives if either node
+misses its heartbeats for a short time.
 """
 
 from collections.abc import Iterator, Sequence
@@ -135,9 +139,9 @@ def _is_allowed(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
 
 
 def _copy_reported_labels(volume: Volume, node: Node) -> None:
-    """Copies the labels that the node reports into a declaration without labels.
+    """Copies the labels that the node reports for a volume into the managers' record of it, if that has none.
 
-    Only its node knows the labels of an idle volume, and they must not get lost in a move."""
+    Only its node knows the labels of an unused volume, and they must not get lost in a move."""
     if not volume.spec.labels and (labels := report_of(node, volume).labels):
         labelled = VolumeSpec(labels=labels)
         labelled.MergeFrom(volume.spec)
@@ -224,7 +228,7 @@ def _has_recent_copy(node: Node, target: Node, volume: Volume, now: float) -> bo
 
 
 def _awaits_comparison(node: Node, target: Node, volume: Volume) -> bool:
-    """Whether the tasks must keep running on `node`, until it has compared the target's copy with the volume."""
+    """Whether the tasks must keep running, because `node` has yet to verify the checksums of the target's copy."""
     return not _is_unfit_or_shutting_down(node) and report_of(node, volume).compared_with != target.id
 
 

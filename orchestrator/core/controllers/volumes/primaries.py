@@ -1,15 +1,17 @@
 """Decides in each round which node is the primary node of each volume (`Volume.home`).
 
-The first primary is the node with the current contents, or if there are none, the node of the first task
-(`volumes.first_home`). Later the primary changes in one of these ways:
+The *primary* node is the one whose files of the volume are in use. The first primary is the node that has the current
+files, or else the node of the first task (`volumes.first_home`).
+Later the primary changes in one of these ways:
 
 * **A move** (`moving`). A user begins it, or a drain or a constraint does (`evictions`).
 * **A lost primary** (`volumes.failover`).
-* **A conflict.** Newer or diverged contents are known (`volumes.contents`). Nothing happens until the operator promotes one
-  set of contents (`volumes.promotion`).
+* **A conflict.** Another node or a backup has newer or diverged files (`volumes.contents`). Nothing happens until the
+  operator chooses which files to use (`volumes.promotion`).
 
-The leader times the lease with its monotonic clock, from the moment when it first sees `leaving_since` without `keeps_lease`
-in the store. A new leader starts counting again. Clocks of different hosts are never compared.
+A lost primary's *lease*, its permission to run the volume's tasks, must expire before another node takes over. The leader
+times that with its monotonic clock, from the moment when it first sees `leaving_since` without `keeps_lease` in the store.
+A new leader starts counting again. Clocks of different hosts are never compared.
 """
 
 from collections.abc import Callable, Mapping
@@ -58,9 +60,9 @@ VOLUMES_STEP = "the controller of volumes"
 
 @dataclass
 class VolumePrimaries:
-    """Decides in each round which node holds each volume's current contents, and begins and continues moves.
+    """Decides in each round which node has the files of each volume in use, and begins and continues moves.
 
-    It keeps the leader's timers for volumes that are leaving their node. A new leader starts with an empty one."""
+    It also times how long each volume has been leaving its node. A new leader starts without any timers."""
 
     max_idle_moves: int = MAX_IDLE_MOVES
     is_blocked: bool = False  # in the last round, a volume should have begun to move and could not
@@ -102,7 +104,7 @@ class VolumePrimaries:
                 changed.copy_set = sets.get(volume.id, "")
                 waited = self._waited(volume, steady)
                 wakes.append(decide_primary(snapshot, changed, now, waited))
-                # Its first copies wait for the next round if its set is not stored yet, so that they can follow that set.
+                # Its first copies wait for the next round if `copy_set` is not stored yet, so that they can join that set.
                 if volume.copies or (volume.home.node_id and volume.copy_set == changed.copy_set):
                     wakes.append(_renew_copies(snapshot, changed, now, demands))
                 if changed != volume:
@@ -143,14 +145,16 @@ class VolumePrimaries:
         return evictions.changes
 
     def _waited(self, volume: Volume, steady: float) -> float:
-        """The seconds since this leader first saw that the volume is leaving its primary, with or without its lease."""
+        """The seconds since this leader first saw that the volume is leaving its primary node.
+
+        The count starts again when the managers stop renewing that node's lease."""
         primary = volume.home
         state = primary.leaving_since.ToNanoseconds(), primary.keeps_lease
         return self._leaving.elapsed(volume.id, state if primary.HasField("leaving_since") else None, steady)
 
 
 def _needs_no_decision(volume: Volume) -> bool:
-    """Whether the volume only has a primary node: no copies, backups or move, and nothing that awaits a decision."""
+    """Whether rounds can skip the volume: it has files on its primary node, and no copies, backups, move or conflict."""
     home = volume.home
     is_changing = home.next_node_id or home.promoted_node_id or home.conflict or home.HasField("leaving_since")
     has_more = volume.spec.copies.count or volume.copies or volume.spec.backups.target or volume.HasField("namesake")
@@ -193,7 +197,7 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
 
 
 def _handle_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:
-    """Handles the loss of a volume's primary node (`replace_lost_primary`), and returns when to decide again.
+    """Fails a volume over if it can, because its primary node is down or removed. Returns when to decide again.
 
     A move in progress survives a short outage of that node, unless a copy takes over meanwhile."""
     primary, source, target = volume.home, volume.home.node_id, volume.home.next_node_id
@@ -205,6 +209,7 @@ def _handle_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, 
 
 
 def _renew_copies(snapshot: Snapshot, volume: Volume, now: float, demands: Demands) -> float | None:
+    """Chooses the nodes that keep copies of the volume, and writes them into `volume`. Returns when to choose again."""
     if volume.home.node_id and (is_lost(snapshot, volume) or volume.home.conflict):
         return None  # no node can make a new copy, so keep all existing ones
     chosen = choose_copies(snapshot, volume, now, demands) if volume.home.node_id else None
