@@ -16,7 +16,7 @@ from typing import Any
 from orchestrator.core.controllers.pace import HandoverLimiter
 from orchestrator.core.controllers.service_view import ServiceView, Slot
 from orchestrator.core.controllers.slots import needs_no_action
-from orchestrator.core.controllers.updates import is_slot_monitored
+from orchestrator.core.controllers.updates import is_slot_tracked_by_update
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.update_defaults import slots_at_once
 from orchestrator.core.store import Snapshot
@@ -36,7 +36,7 @@ class Agenda:
     _first_awake: int = 1  # all slots with lower numbers are idle
     _any_wanted: bool | None = None  # in the last round; None before the first
 
-    def wake(self, key: SlotKey) -> None:
+    def wake_slot(self, key: SlotKey) -> None:
         """Makes the next round reconcile this slot."""
         self._open.add(key)
         if key in self.idle:
@@ -47,19 +47,19 @@ class Agenda:
             if self._outdated[position : position + 1] == [key]:
                 del self._outdated[position]
 
-    def first_awake(self) -> int:
+    def first_awake_slot(self) -> int:
         """The lowest slot number that is not idle. The search for a free slot number begins there."""
         while self._first_awake in self.idle:
             self._first_awake += 1
         return self._first_awake
 
-    def size(self, snapshot: Snapshot, service_id: str) -> int:
+    def estimate_slot_count(self, snapshot: Snapshot, service_id: str) -> int:
         """Estimates how many slots the next round will reconcile."""
         if self._any_wanted != snapshot.tasks.any_wanted(service_id):
             return snapshot.tasks.count_of_service(service_id)
         return len(self._open)
 
-    def take(self, snapshot: Snapshot, service_id: str) -> set[SlotKey] | None:
+    def begin_round(self, snapshot: Snapshot, service_id: str) -> set[SlotKey] | None:
         """Begins a round of the control loop. Returns the keys of the slots to reconcile, or None for all slots."""
         before, self._any_wanted = self._any_wanted, snapshot.tasks.any_wanted(service_id)
         if before != self._any_wanted:  # the reaper keeps other tasks of a service that wants none
@@ -67,15 +67,15 @@ class Agenda:
             return None
         if self._outdated and not is_paused(service := snapshot.services[service_id]):
             for key in reversed(self._outdated[: slots_at_once(service, len(self.idle) + len(self._open))]):
-                self.wake(key)
+                self.wake_slot(key)
         keys, self._open = self._open, set()
         return keys
 
-    def reopen(self, slots: Iterable[Slot]) -> None:
+    def reopen_slots(self, slots: Iterable[Slot]) -> None:
         """Finishes a round that did not reconcile these slots, so that the next round does."""
         self._open.update(slot.key for slot in slots)
 
-    def put_back(self, view: ServiceView, slots: Iterable[Slot], limiter: HandoverLimiter) -> None:
+    def finish_round(self, view: ServiceView, slots: Iterable[Slot], limiter: HandoverLimiter) -> None:
         """Finishes a round that reconciled `slots`. Those that need no more work become idle, and later rounds skip them.
 
         The next round reconciles the others again. Only slots that the service keeps (`limiter.slots`) can become idle."""
@@ -83,11 +83,11 @@ class Agenda:
             if (
                 not needs_no_action(view, slot)
                 or slot.leaving
-                or limiter.waits_for(slot)
-                or is_slot_monitored(view, slot)
+                or limiter.may_delay_other_slots(slot)
+                or is_slot_tracked_by_update(view, slot)
             ):
                 continue
-            if view.is_dirty(slot.newest):
+            if view.is_outdated(slot.newest):
                 if not is_healthy(slot.newest):
                     continue  # an update takes these first
                 insort(self._outdated, slot.key)

@@ -24,7 +24,7 @@ from swarm.monitoring.scrapes import SCRAPE_INTERVAL
 from swarm.v1.types_pb2 import Service, Task
 
 from orchestrator.core.controllers.firing import History, firing_since, is_expression_true
-from orchestrator.core.controllers.recovery import recovered_at
+from orchestrator.core.controllers.recovery import stack_recovered_at
 from orchestrator.core.queries.roles import may_fail_with_stack
 from orchestrator.core.queries.scraping import has_scrape_label, scraped_tasks
 from orchestrator.core.queries.stacks import services_in_same_stack
@@ -73,10 +73,10 @@ def judge_by_alerts(
     Returns a copy of the service with the verdict, or None if it is too early for one. `scraped` maps a task's id to
     the time of its second scrape by Prometheus. `now` is the wall-clock time."""
     replaced_at = seconds_of(watch_of(service).replaced_at) or inf
-    times = _scrape_times(snapshot, service, scraped)
-    recovered = recovered_at(snapshot, services_in_same_stack(snapshot, service), change_started_at(service))
+    times = _second_scrape_times(snapshot, service, scraped)
+    recovered = stack_recovered_at(snapshot, services_in_same_stack(snapshot, service), change_started_at(service))
     counts_from = max(min(times), recovered, change_started_at(service))
-    attempts = _earlier_attempts(snapshot, service)
+    attempts = _tasks_of_earlier_attempts(snapshot, service)
     judging = [each for each in evidence if not _why_alert_is_ignored(each, attempts)]
     for each in judging if _may_have_caused_alert(snapshot, service) else ():
         counted = {at: holds for at, holds in each.lately.items() if at >= counts_from}
@@ -109,7 +109,7 @@ def with_verdict(service: Service, *, failure: str = "", unjudged: Collection[st
     return changed
 
 
-def _scrape_times(snapshot: Snapshot, service: Service, scraped: Mapping[str, float]) -> list[float]:
+def _second_scrape_times(snapshot: Snapshot, service: Service, scraped: Mapping[str, float]) -> list[float]:
     """For each new task, the time by which Prometheus had scraped twice since that task started.
 
     The time is infinite if that has not happened yet."""
@@ -120,7 +120,7 @@ def _scrape_times(snapshot: Snapshot, service: Service, scraped: Mapping[str, fl
     return [seconds_of(task.status.recorded_at) + 2 * SCRAPE_INTERVAL for task in tasks] or [inf]
 
 
-def _earlier_attempts(snapshot: Snapshot, service: Service) -> list[Task]:
+def _tasks_of_earlier_attempts(snapshot: Snapshot, service: Service) -> list[Task]:
     """The tasks of earlier attempts to deploy the same task spec, except revisions that were deployed successfully."""
     wanted = snapshot.revisions[service.canary.revision_id or service.revision_id].spec.task
     revisions = (
@@ -167,12 +167,14 @@ def _may_have_caused_alert(snapshot: Snapshot, service: Service) -> bool:
 
     A database may be unable to roll back, so it is blamed only if all changing services are databases."""
     watched = (
-        each for each in services_in_same_stack(snapshot, service) if _is_watched_or_failed(snapshot, each, service)
+        each
+        for each in services_in_same_stack(snapshot, service)
+        if _awaits_alerts_or_has_failed(snapshot, each, service)
     )
     return may_fail_with_stack(snapshot, service, watched)
 
 
-def _is_watched_or_failed(snapshot: Snapshot, other: Service, service: Service) -> bool:
+def _awaits_alerts_or_has_failed(snapshot: Snapshot, other: Service, service: Service) -> bool:
     has_failed = bool(other.update_status.reason) and seconds_of(other.update_status.started_at) >= change_started_at(
         service
     )

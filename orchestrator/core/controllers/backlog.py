@@ -28,7 +28,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core import scheduler
 from orchestrator.core.controllers.agenda import Agenda
 from orchestrator.core.controllers.leases import TaskLeases
-from orchestrator.core.controllers.mesh import mesh_traits
+from orchestrator.core.controllers.mesh import node_fields_for_mesh
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.volumes.evictions import may_affect_volume_moves
 from orchestrator.core.controllers.volumes.primaries import VolumePrimaries
@@ -86,7 +86,7 @@ class Backlog:
         """Makes the next round look at one slot of a service."""
         self.services.add(service_id)
         if service_id in self.agendas:
-            self.agendas[service_id].wake(key)
+            self.agendas[service_id].wake_slot(key)
 
     def touch_services(self, service_ids: Iterable[str]) -> None:
         """Makes the next round look at all slots of these services."""
@@ -126,9 +126,9 @@ class ChangeRecorder:
     def _record_effects_on_images_mesh_and_secrets(self, change: ObjectChange) -> None:
         backlog = self.backlog
         self.image_holders.touch(self.snapshot, change)
-        if _concerns_mesh(change):
+        if _may_affect_mesh(change):
             backlog.mesh_at = 0.0
-            backlog.attachments |= bool(_attachments(change.new))  # they may wait for the node's key
+            backlog.attachments |= bool(_requested_attachments(change.new))  # they may wait for the node's key
         backlog.versions |= bool(change.kind.versioned) or (change.kind is kinds.REVISION and change.new is None)
 
     def _record_change_by_kind(self, change: ObjectChange, obj: object) -> None:
@@ -154,15 +154,15 @@ class ChangeRecorder:
             backlog.discards |= any(each.name or each.set_aside_name for each in task.status.anonymous_volumes)
         elif task.status.state == TASK_STATE_ASSIGNED:
             backlog.discards |= any(each.taken_by for each in task.inherited)
-        if _has_only_started(self.snapshot, change):
+        if _has_task_only_started(self.snapshot, change):
             backlog.services.add(task.service_id)
         else:
             backlog.touch_slot(task.service_id, slot_key(task))
             self.node_cache.touch(task.node_id)
 
     def _record_service_change(self, change: ObjectChange) -> None:
-        self.task_leases.touch_writers()
-        self.node_cache.touch_claims(self.snapshot, change.id)
+        self.task_leases.touch_sole_writers()
+        self.node_cache.touch_nodes_with_exited_tasks(self.snapshot, change.id)
         self.backlog.discards = True
         self.backlog.touch_services([change.id, *quorum_service_ids(self.snapshot, change.old)])
         self.backlog.versions |= isinstance(change.old, Service) and any(route_secrets(change.old.spec.routes))
@@ -174,15 +174,15 @@ class ChangeRecorder:
 
     def _record_volume_change(self, name: str) -> None:
         self.backlog.volumes_at = 0.0
-        self.volume_primaries.at_rest.discard(name)
+        self.volume_primaries.settled_volumes.discard(name)
         self.backlog.touch_services(_ids_of_mounting_services(self.snapshot, name))
 
     def _record_node_change(self, change: ObjectChange) -> None:
         self.node_cache.touch(change.id)
-        self.backlog.attachments |= _attachments(change.old) != _attachments(change.new)
-        if _node_change_matters(change):
+        self.backlog.attachments |= _requested_attachments(change.old) != _requested_attachments(change.new)
+        if _may_affect_scheduling(change):
             self._changed_nodes.add(change.id)
-            self.volume_primaries.at_rest.clear()
+            self.volume_primaries.settled_volumes.clear()
             self.backlog.volumes_at = 0.0
         if reports := _volume_reports(change.old) ^ _volume_reports(change.new):
             self._touch_reported_volumes({name for name, *_ in reports})
@@ -193,7 +193,7 @@ class ChangeRecorder:
         If two nodes may now have conflicting files of a volume, the round also looks at the services that mount it."""
         self.backlog.discards, self.backlog.volumes_at = True, 0.0
         for name in names:
-            self.volume_primaries.at_rest.discard(name)
+            self.volume_primaries.settled_volumes.discard(name)
             if may_conflict(self.snapshot, name):
                 self.backlog.touch_services(_ids_of_mounting_services(self.snapshot, name))
 
@@ -203,7 +203,7 @@ class ChangeRecorder:
         Takes all nodes at once, because a thousand may fail together."""
         self.backlog.nodes |= node_ids
         self.task_leases.touch(node_ids)
-        self.task_leases.touch_writers()
+        self.task_leases.touch_sole_writers()
         following = [service.id for service in self.snapshot.services if mode_of(service).follows_nodes]
         for node_id in node_ids:
             for task in self.snapshot.tasks.on_node(node_id):
@@ -224,7 +224,7 @@ def quorum_service_ids(snapshot: Snapshot, service: object) -> list[str]:
     return [each.id for each in snapshot.services.in_quorum(quorum)] if quorum else []
 
 
-def _has_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:
+def _has_task_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:
     """Whether a task that is alone in its slot has merely begun to serve, while its service has no update.
 
     The next round can then skip the slot, and the scheduler need not count the node again. In a large deployment, every
@@ -243,16 +243,18 @@ def _has_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:
     )
 
 
-def _node_change_matters(change: ObjectChange) -> bool:
+def _may_affect_scheduling(change: ObjectChange) -> bool:
     """Whether a change of a node can affect decisions: its state, availability, role, labels, platform or drivers differ."""
     return _scheduling_attributes(change.old) != _scheduling_attributes(change.new)
 
 
-def _concerns_mesh(change: ObjectChange) -> bool:
-    return change.kind in (kinds.CLUSTER, kinds.NETWORK) or mesh_traits(change.old) != mesh_traits(change.new)
+def _may_affect_mesh(change: ObjectChange) -> bool:
+    return change.kind in (kinds.CLUSTER, kinds.NETWORK) or node_fields_for_mesh(change.old) != node_fields_for_mesh(
+        change.new
+    )
 
 
-def _attachments(obj: object) -> Sequence[AttachmentRequest]:
+def _requested_attachments(obj: object) -> Sequence[AttachmentRequest]:
     return obj.description.attachments if isinstance(obj, Node) else ()
 
 

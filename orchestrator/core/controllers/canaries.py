@@ -23,7 +23,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.modes.replicated import scale_down_order
 from orchestrator.core.controllers.pace import HandoverLimiter
-from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop_task
 from orchestrator.core.controllers.slots import reconcile_slot
 from orchestrator.core.controllers.updates import update_failure_in_slots
 from orchestrator.core.queries.update_status import set_status
@@ -61,11 +61,14 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
     if view is None:
         return Decision(
             tuple(
-                stop(task) for slot in current if not _keeps_serving_after_promotion(own, slot) for task in slot.current
+                stop_task(task)
+                for slot in current
+                if not _keeps_serving_after_promotion(own, slot)
+                for task in slot.current
             )
         )
     wanted = view.service.spec.mode.replicated.replicas
-    fitting = scale_down_order(view, [slot for slot in current if not view.is_dirty(slot.newest)])
+    fitting = scale_down_order(view, [slot for slot in current if not view.is_outdated(slot.newest)])
     stay = fitting[max(0, len(fitting) - wanted) :]
     canary = own.service.canary
     if not canary.failure and (
@@ -73,7 +76,7 @@ def reconcile_canary(own: ServiceView, slots: Sequence[Slot], opened: Collection
     ):
         return Decision((Update(_with_failed_canary(own, what)),))
     kept = {slot.key for slot in stay}
-    changes: list[Change] = [stop(task) for slot in current if slot.key not in kept for task in slot.current]
+    changes: list[Change] = [stop_task(task) for slot in current if slot.key not in kept for task in slot.current]
     busy = {*opened, *(slot.key for slot in slots if slot.current or slot.leaving)}
     above = count(current_replicas(own.service) + 1)
     free = (number for number in above if number not in busy and number not in own.idle)
@@ -98,7 +101,7 @@ def _keeps_serving_after_promotion(view: ServiceView, slot: Slot) -> bool:
     """Whether a task of a promoted canary keeps serving while the regular replicas are updated."""
     task = slot.newest
     is_useful = is_serving(task) and not task.verdict.failure and view.node_condition(task) is NodeCondition.OK
-    is_promoted = view.service.update_status.state == UPDATE_STATE_UPDATING and not view.is_dirty(task)
+    is_promoted = view.service.update_status.state == UPDATE_STATE_UPDATING and not view.is_outdated(task)
     return is_promoted and is_useful and not slot.older and view.service.spec.mode.replicated.replicas > 0
 
 

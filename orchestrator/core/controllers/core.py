@@ -24,7 +24,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core import allocator, scheduler
 from orchestrator.core.controllers.agenda import Agenda
 from orchestrator.core.controllers.backlog import Backlog, ChangeRecorder, quorum_service_ids
-from orchestrator.core.controllers.dependencies import awaited_service
+from orchestrator.core.controllers.dependencies import awaited_dependency
 from orchestrator.core.controllers.leases import TaskLeases
 from orchestrator.core.controllers.losses import ReplacementBudget
 from orchestrator.core.controllers.mesh import keep_mesh
@@ -33,7 +33,7 @@ from orchestrator.core.controllers.moves import SETTLE_DELAY, rebalance, rebalan
 from orchestrator.core.controllers.nodes import orphan_tasks
 from orchestrator.core.controllers.reaper import reap_service, reap_versions
 from orchestrator.core.controllers.services import reconcile_service
-from orchestrator.core.controllers.team_limits import renew_limits
+from orchestrator.core.controllers.team_limits import update_team_limits
 from orchestrator.core.controllers.volumes.primaries import VOLUMES_STEP, VolumePrimaries
 from orchestrator.core.images.holders import ImageHolders
 from orchestrator.core.queries.pods import Pod, check_pod, pods_of
@@ -60,7 +60,7 @@ SLOTS_PER_SERVICE = 10  # a service costs a round about as much as so many slots
 SPEC_BYTES_PER_SLOT = 64  # so many bytes of a service's spec cost a round about as much as one slot
 STEP = "the controller"
 
-type _Parts = dict[Guard, Sequence[Change]]  # changes, by the guard under which they were decided
+type _ChangesByGuard = dict[Guard, Sequence[Change]]  # changes, by the guard under which they were decided
 
 
 @dataclass
@@ -83,18 +83,18 @@ class ControlCore:
     _dependent: dict[str, str] = field(default_factory=dict)  # waiting service → the first service that it awaits
     _pods: Mapping[str, Pod] = field(default_factory=dict)  # as in the last round
     # The services, nodes, `networks` and `versions` that the last round took from the backlog.
-    _undecided: tuple[set[str], set[str], bool, bool] = field(default_factory=lambda: (set(), set(), False, False))
+    _last_round: tuple[set[str], set[str], bool, bool] = field(default_factory=lambda: (set(), set(), False, False))
 
-    def forget(self) -> None:
+    def drop_caches(self) -> None:
         """Drops the caches of nodes, idle slots and settled volumes. The next round decides the same, only more slowly."""
         self.node_cache, self.backlog.agendas = scheduler.NodeCache(self.node_cache.small), {}
-        self.volume_primaries.at_rest.clear()
+        self.volume_primaries.settled_volumes.clear()
 
     def touch_all(self, snapshot: Snapshot) -> None:
         """Makes the next round look at every service, node and volume.
 
         Call this on a new leader, and if the watch on the store has missed changes."""
-        self.forget()
+        self.drop_caches()
         self.backlog.touch_all(snapshot)
         self.task_leases.touch(self.backlog.nodes)
         self.image_holders.touch_all()
@@ -110,61 +110,64 @@ class ControlCore:
                 return
         self.touch_all(snapshot)  # also after an exception, whose cause the round will find
 
-    def effort(self, snapshot: Snapshot, now: float) -> int:
+    def estimate_round_size(self, snapshot: Snapshot, now: float) -> int:
         """Roughly how many objects the next round will look at. The loop decides a large round on a thread."""
         if not self.faults.found:
             with self.faults.guard(STEP):
-                return self._effort(snapshot, now)
+                return self._estimate_round_size(snapshot, now)
         return snapshot.size()
 
-    def _effort(self, snapshot: Snapshot, now: float) -> int:
+    def _estimate_round_size(self, snapshot: Snapshot, now: float) -> int:
         services = self.backlog.due_service_ids(now)
         specs = sum(each.ByteSize() for each in filter(None, map(snapshot.services.get, services)))
         overhead = SLOTS_PER_SERVICE * len(services) + specs // SPEC_BYTES_PER_SLOT
         unusual = earliest([self.backlog.rebalance_at, self.backlog.volumes_at])
         if self._dependent or self.backlog.networks or (unusual is not None and unusual <= now):
             return overhead + snapshot.size()
-        slots = sum((self.backlog.agendas.get(id_) or Agenda()).size(snapshot, id_) for id_ in services)
+        slots = sum((self.backlog.agendas.get(id_) or Agenda()).estimate_slot_count(snapshot, id_) for id_ in services)
         fresh = filter(None, map(snapshot.services.get, services - self.backlog.agendas.keys()))
         slots += len(snapshot.nodes) * sum(mode_of(service).follows_nodes for service in fresh)
         unplaced = snapshot.tasks.unplaced_count()
-        return overhead + slots + len(self.backlog.nodes) + unplaced + self.node_cache.effort(snapshot)
+        return overhead + slots + len(self.backlog.nodes) + unplaced + self.node_cache.estimate_recount_size(snapshot)
 
     def decide(self, snapshot: Snapshot, now: float, steady: float) -> Decision:
         """Decides one round. `now` is the wall-clock time, `steady` the monotonic time.
 
-        Commit the changes in one transaction, or in several in the same order if one would be too large. Call `again` if the
-        commit fails."""
-        if renewed := self._renew_limits(snapshot):  # alone, because the other steps change the same tasks
+        Commit the changes in one transaction, or in several in the same order if one would be too large. If the commit
+        fails, call `repeat_last_round`."""
+        if renewed := self._update_team_limits(snapshot):  # alone, because the other steps change the same tasks
             return Decision(renewed, now)
-        services = self._with_related(snapshot, self.backlog.due_service_ids(now))
+        services = self._with_pods_and_quorums(snapshot, self.backlog.due_service_ids(now))
         if dependent := {waiting for waiting, awaited in self._dependent.items() if awaited in services}:
-            services |= self._with_related(snapshot, dependent)
+            services |= self._with_pods_and_quorums(snapshot, dependent)
         nodes = self.backlog.due_node_ids(now)
         networks, versions = self.backlog.networks, self.backlog.versions
-        self._undecided = (services | self._waiting, nodes, networks, versions)
+        self._last_round = (services | self._waiting, nodes, networks, versions)
         self.backlog.services, self.backlog.nodes, self.backlog.networks = set(), set(), False
 
-        moved = [*self._move_volumes(snapshot, now, steady), *self._update_leases(snapshot, now, steady)]
+        moved = [*self._decide_volume_primaries(snapshot, now, steady), *self._update_leases(snapshot, now, steady)]
         if moved:
             snapshot, effects = apply_changes(snapshot, moved, None)
             self.touch(snapshot, effects)
-            services |= self._with_related(snapshot, self.backlog.services)
-        snapshot, discarded = _apply_parts(
-            snapshot, self._discard_volumes(snapshot, now) | self._leave(snapshot, services)
+            services |= self._with_pods_and_quorums(snapshot, self.backlog.services)
+        snapshot, discarded = _apply_guarded_changes(
+            snapshot,
+            self._discard_volumes(snapshot, now) | self._record_directories_of_removed_services(snapshot, services),
         )
-        parts = {**self._keep_mesh(snapshot, now), **self._run_controllers(snapshot, services, nodes, now)}
-        provisional, controlled = _apply_parts(snapshot, parts | self._reap_versions(snapshot))
-        provisional, moves = _apply_parts(provisional, self._rebalance(provisional, now, nodes_changed=bool(nodes)))
+        parts = {**self._maintain_mesh(snapshot, now), **self._run_controllers(snapshot, services, nodes, now)}
+        provisional, controlled = _apply_guarded_changes(snapshot, parts | self._reap_secrets_and_configs(snapshot))
+        provisional, moves = _apply_guarded_changes(
+            provisional, self._rebalance(provisional, now, nodes_changed=bool(nodes))
+        )
         changes = [*controlled, *moves]
         pending: list[Task] = []
         if services or networks or self.backlog.attachments or self._waiting or provisional.tasks.unplaced_count():
             looked_at = set(provisional.services.ids()) if networks else services | self._waiting
-            provisional, allocated, pending = self._allocate(provisional, looked_at, now)
+            provisional, allocated, pending = self._allocate_addresses(provisional, looked_at, now)
             changes += allocated
         self.backlog.placing_at = None
         if provisional.tasks.unplaced_count():
-            self.node_cache.touch_decided(snapshot, changes)
+            self.node_cache.touch_uncommitted_changes(snapshot, changes)
             if begun := self.volume_primaries.begin_moves_for_new_tasks(provisional, now, self.faults, self.new_id):
                 provisional, changes = provisional.with_changes(begun), [*changes, *begun]
             placed = scheduler.step(provisional, now, self.node_cache, pending, self.faults)
@@ -173,11 +176,11 @@ class ControlCore:
             changes += self.image_holders.step(snapshot, now)
         with self.faults.guard(VOLUMES_STEP):
             changes += record_volumes_of_removed_tasks(snapshot, provisional, controlled)
-        self._retry_faults(now)
+        self._retry_after_exceptions(now)
         merged = sorted(merge_changes([*moved, *discarded, *changes]), key=_commit_order)
         return Decision(tuple(merged), self.wake_at())
 
-    def _retry_faults(self, now: float) -> None:
+    def _retry_after_exceptions(self, now: float) -> None:
         """Makes the next round retry the services, nodes and volumes that raised an exception.
 
         A whole step that failed needs nothing here, because it is still due."""
@@ -194,15 +197,15 @@ class ControlCore:
                 self.backlog.volumes_at = now
                 self.image_holders.touch_all()
 
-    def _renew_limits(self, snapshot: Snapshot) -> tuple[Change, ...]:
+    def _update_team_limits(self, snapshot: Snapshot) -> tuple[Change, ...]:
         if self.backlog.team_limits:
             with self.faults.guard("the controller of teams' limits"):
-                if renewed := tuple(renew_limits(snapshot)):
+                if renewed := tuple(update_team_limits(snapshot)):
                     return renewed
                 self.backlog.team_limits = False
         return ()
 
-    def _move_volumes(self, snapshot: Snapshot, now: float, steady: float) -> Sequence[Change]:
+    def _decide_volume_primaries(self, snapshot: Snapshot, now: float, steady: float) -> Sequence[Change]:
         if self.backlog.volumes_at is not None and self.backlog.volumes_at <= now:
             with self.faults.guard(VOLUMES_STEP):
                 primaries = self.volume_primaries.step(snapshot, now, steady, self.faults, self.new_id)
@@ -215,29 +218,29 @@ class ControlCore:
             return self.task_leases.step(snapshot, now, steady)
         return ()
 
-    def _discard_volumes(self, snapshot: Snapshot, now: float) -> _Parts:
-        parts: _Parts = {}
+    def _discard_volumes(self, snapshot: Snapshot, now: float) -> _ChangesByGuard:
+        parts: _ChangesByGuard = {}
         if self.backlog.discards:
             with (guard := self.faults.guard(VOLUMES_STEP)):
                 parts[guard], self.backlog.discards = list(discard_volumes(snapshot, now)), False
         return parts
 
-    def _leave(self, snapshot: Snapshot, services: Iterable[str]) -> _Parts:
+    def _record_directories_of_removed_services(self, snapshot: Snapshot, services: Iterable[str]) -> _ChangesByGuard:
         """Records the host directories of removed services, so that the services that replace them find those nodes."""
-        parts: _Parts = {}
+        parts: _ChangesByGuard = {}
         with (guard := self.faults.guard("the record of directories")):
             parts[guard] = list(remember_directories(snapshot, services))
         return parts
 
-    def _reap_versions(self, snapshot: Snapshot) -> _Parts:
-        parts: _Parts = {}
+    def _reap_secrets_and_configs(self, snapshot: Snapshot) -> _ChangesByGuard:
+        parts: _ChangesByGuard = {}
         if self.backlog.versions:
             with (guard := self.faults.guard("the reaper of secrets and configs")):
                 parts[guard], self.backlog.versions = reap_versions(snapshot), False
         return parts
 
-    def _rebalance(self, snapshot: Snapshot, now: float, *, nodes_changed: bool) -> _Parts:
-        parts: _Parts = {}
+    def _rebalance(self, snapshot: Snapshot, now: float, *, nodes_changed: bool) -> _ChangesByGuard:
+        parts: _ChangesByGuard = {}
         with (guard := self.faults.guard("rebalancing")):
             if nodes_changed and any(map(rebalances_automatically, snapshot.services)):
                 self.backlog.rebalance_at = now + SETTLE_DELAY
@@ -246,7 +249,7 @@ class ControlCore:
                 parts[guard], self.backlog.rebalance_at = moves.changes, moves.wake_at
         return parts
 
-    def _allocate(
+    def _allocate_addresses(
         self, snapshot: Snapshot, services: set[str], now: float
     ) -> tuple[Snapshot, Sequence[Change], list[Task]]:
         """Runs the allocator. Returns the resulting snapshot, the changes, and the tasks that have become PENDING.
@@ -265,13 +268,13 @@ class ControlCore:
                     self._waiting.add(service_id)
         return snapshot, changes, [each.object for each in updates if isinstance(each.object, Task)]
 
-    def _with_related(self, snapshot: Snapshot, services: set[str]) -> set[str]:
+    def _with_pods_and_quorums(self, snapshot: Snapshot, services: set[str]) -> set[str]:
         """These service ids, plus those of all services in the same pod or quorum."""
-        services = self._with_pods(snapshot, services)
+        services = self._with_pod_members(snapshot, services)
         peers = {peer for id_ in services for peer in quorum_service_ids(snapshot, snapshot.services.get(id_))}
-        return services if peers <= services else self._with_pods(snapshot, services | peers)
+        return services if peers <= services else self._with_pod_members(snapshot, services | peers)
 
-    def _with_pods(self, snapshot: Snapshot, services: set[str]) -> set[str]:
+    def _with_pod_members(self, snapshot: Snapshot, services: set[str]) -> set[str]:
         """These service ids, plus those of the other services in their pods.
 
         A pod is a service and its sidecars. Services that have just joined or left a pod are added too."""
@@ -282,9 +285,9 @@ class ControlCore:
         pods = (pod for known in (before, self._pods) for pod in map(known.get, services) if pod is not None)
         return services | {service.id for pod in pods for service in pod.services}
 
-    def again(self) -> None:
+    def repeat_last_round(self) -> None:
         """Makes the next round repeat the last one, whose changes were not committed."""
-        services, nodes, networks, versions = self._undecided
+        services, nodes, networks, versions = self._last_round
         self.backlog.touch_services(services)
         self.node_cache = scheduler.NodeCache(self.node_cache.small)
         self.backlog.nodes |= nodes
@@ -299,24 +302,24 @@ class ControlCore:
         at = earliest([self.backlog.next_due_at(), self.image_holders.wake_at(), self.task_leases.wake_at()])
         return at if self._retry_at is None else self._retry_at
 
-    def _keep_mesh(self, snapshot: Snapshot, now: float) -> _Parts:
-        parts: _Parts = {}
+    def _maintain_mesh(self, snapshot: Snapshot, now: float) -> _ChangesByGuard:
+        parts: _ChangesByGuard = {}
         if self.backlog.mesh_at is not None and self.backlog.mesh_at <= now:
             with (guard := self.faults.guard("the controller of encryption keys")):
                 decision = keep_mesh(snapshot, now)
                 parts[guard], self.backlog.mesh_at = decision.changes, decision.wake_at
         return parts
 
-    def _run_controllers(self, snapshot: Snapshot, services: set[str], nodes: set[str], now: float) -> _Parts:
-        self.budget.observe(snapshot, now)
-        parts: _Parts = {}
+    def _run_controllers(self, snapshot: Snapshot, services: set[str], nodes: set[str], now: float) -> _ChangesByGuard:
+        self.budget.count_lost_nodes(snapshot, now)
+        parts: _ChangesByGuard = {}
         for node_id in sorted(nodes):
             with (guard := self.faults.guard(STEP, kinds.NODE, node_id)):
                 decision = orphan_tasks(snapshot, node_id, now)
                 parts[guard] = decision.changes
                 _set_wake_time(self.backlog.node_wakes, node_id, decision.wake_at)
         room, of_members = MAX_ADDED, snapshot  # a member must see what this round has decided for the others
-        for service_id in sorted(services, key=lambda id_: (self._is_large(snapshot, id_), id_)):
+        for service_id in sorted(services, key=lambda id_: (self._is_large_service(snapshot, id_), id_)):
             if not room:
                 self.backlog.services.add(service_id)  # it may lack replicas, and no event would trigger another round
             with (guard := self.faults.guard(STEP, kinds.SERVICE, service_id)):
@@ -330,7 +333,7 @@ class ControlCore:
     def _control_service(self, snapshot: Snapshot, service_id: str, now: float, room: int) -> Sequence[Change]:
         agenda, service = self.backlog.agendas.pop(service_id, None) or Agenda(), snapshot.services.get(service_id)
         if service is None or service.removing:  # this reads no spec, so a service whose spec raises can be removed
-            decision = reap_service(snapshot, service_id, agenda.take(snapshot, service_id))
+            decision = reap_service(snapshot, service_id, agenda.begin_round(snapshot, service_id))
         else:
             check_pod(snapshot, service_id)
             decision = reconcile_service(
@@ -340,11 +343,11 @@ class ControlCore:
         if service is not None and (service.removing or self._skips_idle_slots(service)):
             self.backlog.agendas[service_id] = agenda
         self._dependent.pop(service_id, None)
-        if service is not None and (awaited := awaited_service(snapshot, service, now)):
+        if service is not None and (awaited := awaited_dependency(snapshot, service, now)):
             self._dependent[service_id] = awaited.id
         return decision.changes
 
-    def _is_large(self, snapshot: Snapshot, service_id: str) -> bool:
+    def _is_large_service(self, snapshot: Snapshot, service_id: str) -> bool:
         """Whether the service has more than MAX_ADDED replicas.
 
         Large services come last in a round, so that small ones do not wait for them."""
@@ -361,7 +364,7 @@ class ControlCore:
         return mode_of(service).skips_idle_slots and is_alone
 
 
-def _apply_parts(snapshot: Snapshot, parts: _Parts) -> tuple[Snapshot, list[Change]]:
+def _apply_guarded_changes(snapshot: Snapshot, parts: _ChangesByGuard) -> tuple[Snapshot, list[Change]]:
     """Applies the changes to the snapshot, and returns the new snapshot and the applied changes.
 
     If the store refuses the changes of one service or step, its guard records the error, and those changes are skipped."""

@@ -33,12 +33,12 @@ from orchestrator.core.store.states import is_healthy, running_since
 HOOK_TIMEOUT = 30.0  # seconds in which no task of a workload becomes ready
 HOOK_POLL = 2.0  # seconds
 
-_MET: Mapping[DependencyCondition.ValueType, Callable[[Task], bool]] = {
+_IS_MET: Mapping[DependencyCondition.ValueType, Callable[[Task], bool]] = {
     DEPENDENCY_CONDITION_STARTED: lambda task: task.status.state in (TASK_STATE_RUNNING, TASK_STATE_COMPLETE),
     DEPENDENCY_CONDITION_HEALTHY: is_healthy,
     DEPENDENCY_CONDITION_COMPLETED: lambda task: task.status.state == TASK_STATE_COMPLETE,
 }
-_WORDS = {
+_CONDITION_WORDS = {
     DEPENDENCY_CONDITION_STARTED: "has started",
     DEPENDENCY_CONDITION_HEALTHY: "is healthy",
     DEPENDENCY_CONDITION_COMPLETED: "has completed",
@@ -51,20 +51,20 @@ def unmet_dependency(snapshot: Snapshot, service: Service, now: float) -> Servic
         other = snapshot.services.by_name(dependency.service)
         if other is main_of(snapshot, service.id):
             continue  # in a pod, the agent lets each sidecar wait for its own partner
-        met = _MET[dependency.condition or DEPENDENCY_CONDITION_STARTED]
-        if met is _MET[DEPENDENCY_CONDITION_STARTED] and dependency.service == partner_of(service.spec.task):
-            met = _has_process  # the partner's checks may need its sidecar
+        met = _IS_MET[dependency.condition or DEPENDENCY_CONDITION_STARTED]
+        if met is _IS_MET[DEPENDENCY_CONDITION_STARTED] and dependency.service == partner_of(service.spec.task):
+            met = _has_started_process  # the partner's checks may need its sidecar
         if other is None:
             continue
         if is_post_hook(service) and not is_job(other.spec):
-            if not _lets_hook_run(snapshot, other, now):
+            if not _may_helm_hook_run_after(snapshot, other, now):
                 return dependency
         elif not _meets_condition(snapshot, other, met, now):
             return dependency
     return None
 
 
-def awaited_service(snapshot: Snapshot, service: Service, now: float) -> Service | None:
+def awaited_dependency(snapshot: Snapshot, service: Service, now: float) -> Service | None:
     """The dependency that this service is waiting for. None if it waits for none."""
     dependency = unmet_dependency(snapshot, service, now) if service.waiting and not service.removing else None
     return snapshot.services.by_name(dependency.service) if dependency else None
@@ -77,7 +77,7 @@ def is_post_hook(service: Service) -> bool:
     return any(phase.startswith("post-") for phase in phases_of(service.spec))
 
 
-def _lets_hook_run(snapshot: Snapshot, workload: Service, now: float) -> bool:
+def _may_helm_hook_run_after(snapshot: Snapshot, workload: Service, now: float) -> bool:
     """Whether a Helm hook may stop waiting for the service `workload`, because that is healthy or makes no progress.
 
     The workload may need the hook to become ready, and Helm would not wait."""
@@ -89,12 +89,12 @@ def _lets_hook_run(snapshot: Snapshot, workload: Service, now: float) -> bool:
     return now >= progress + timeout or _meets_condition(snapshot, workload, is_healthy, now)
 
 
-def describe(dependency: ServiceDependency) -> str:
+def describe_condition(dependency: ServiceDependency) -> str:
     """Describes the condition, for example `db is healthy`."""
-    return f"{dependency.service} {_WORDS[dependency.condition or DEPENDENCY_CONDITION_STARTED]}"
+    return f"{dependency.service} {_CONDITION_WORDS[dependency.condition or DEPENDENCY_CONDITION_STARTED]}"
 
 
-def _has_process(task: Task) -> bool:
+def _has_started_process(task: Task) -> bool:
     return TASK_STATE_STARTING <= task.status.state <= TASK_STATE_COMPLETE
 
 
@@ -105,10 +105,10 @@ def _meets_condition(snapshot: Snapshot, other: Service, met: Callable[[Task], b
         return False
     state = ServiceState(snapshot, other, revision, now)
     slots, mode = state.slots(), mode_of(other)
-    awaited = mode.awaited(state, slots)
+    awaited = mode.awaited_slots(state, slots)
     arrived = [
         slot
         for slot in (slots if awaited is None else awaited)
-        if any(met(task) and not state.is_dirty(task) for task in slot.tasks)
+        if any(met(task) and not state.is_outdated(task) for task in slot.tasks)
     ]
-    return len(arrived) >= mode.desired(snapshot, other)
+    return len(arrived) >= mode.desired_task_count(snapshot, other)

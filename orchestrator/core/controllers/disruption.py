@@ -5,7 +5,7 @@ So planned work never turns the loss of one host into a full outage. A task that
 a fix still goes out. One slot is exempt from the count: a slot that the update itself has added, while it fits no node.
 
 A rollback needs only that another slot keeps serving. No change waits for *vacant* slots, which do not serve and fit no
-node (`is_vacant`). So a change can finish while a host is down.
+node (`is_slot_vacant`). So a change can finish while a host is down.
 
 The slots of one drained node do not block each other, or a node with two replicas could never be emptied. But slots
 with volumes of their own leave it one after another. A host that shuts down waits only briefly, and only for tasks that
@@ -64,36 +64,36 @@ from orchestrator.core.volumes.homes import volumes_with_primary
 from orchestrator.core.volumes.slots import local_volumes
 
 
-def serves(state: ServiceState, task: Task) -> bool:
+def serves_on_live_node(state: ServiceState, task: Task) -> bool:
     """Whether the task is healthy, and its node is neither down nor removed."""
     return is_healthy(task) and state.node_condition(task) not in (NodeCondition.LOST, NodeCondition.GONE)
 
 
-def is_vacant(state: ServiceState, slot: Slot, *, in_rollback: bool) -> bool:
+def has_serving_task(state: ServiceState, slot: Slot) -> bool:
+    return any(serves_on_live_node(state, task) for task in slot.current)
+
+
+def is_slot_vacant(state: ServiceState, slot: Slot, *, in_rollback: bool) -> bool:
     """Whether an update or rollback may finish without this slot, because it does not serve and its new task fits no node.
 
     Outside a rollback, the node on which the slot ran last must also be down or removed."""
-    if (
-        not is_unplaceable(slot.newest)
-        or state.is_dirty(slot.newest)
-        or any(serves(state, task) for task in slot.current)
-    ):
+    if not is_unplaceable(slot.newest) or state.is_outdated(slot.newest) or has_serving_task(state, slot):
         return False
     last = next(filter(has_run, reversed(slot.tasks)), None)
     is_lost = last is not None and state.node_condition(last) in (NodeCondition.LOST, NodeCondition.GONE)
     return in_rollback or is_lost
 
 
-def _stays_down(state: ServiceState, task: Task) -> bool:
+def _will_stay_down(state: ServiceState, task: Task) -> bool:
     """Whether waiting will not make the task serve: it is stuck, or it is a global service's task on a node that is down."""
     return is_stuck(task) or (not task.slot and state.node_condition(task) is NodeCondition.LOST)
 
 
 def _keeps_serving(state: ServiceState, task: Task) -> bool:
-    return serves(state, task) and not state.must_stop(task)
+    return serves_on_live_node(state, task) and not state.is_about_to_stop(task)
 
 
-def _is_drained(snapshot: Snapshot, task: Task) -> bool:
+def _is_on_drained_node(snapshot: Snapshot, task: Task) -> bool:
     node = snapshot.nodes.get(task.node_id)
     return node is not None and node.spec.availability == AVAILABILITY_DRAIN
 
@@ -127,29 +127,30 @@ class Disruptions:
     reboots_node: bool = False  # and it cannot stop them in turn
     _member_health: list[MemberHealth] | None = field(default=None, init=False)
 
-    def take(self, task: Task) -> bool:
+    def try_stop_task(self, task: Task) -> bool:
         """Returns whether the task may stop now. If so, later calls treat its slot as out of service."""
-        if self.holding(task):
+        if self.blocking_slots(task):
             return False
-        if self._stops_slots_in_turn and serves(self.state, task):
+        if self._stops_one_slot_at_a_time and serves_on_live_node(self.state, task):
             self.state.stopping.add(slot_key(task))
             self._member_health = None
-        if self._is_protected(task):
+        if self._is_limited_by_parallelism(task):
             self._unavailable_slots.append(UnavailableSlot(task, task.node_id))
         return True
 
-    def holding(self, task: Task) -> list[BlockingSlot]:
+    def blocking_slots(self, task: Task) -> list[BlockingSlot]:
         """The slots that keep `task` from stopping. Empty if it may stop."""
-        if self._is_member:
-            return self._blocking_members(task)
+        if self._is_quorum_member:
+            return self._blocking_quorum_members(task)
         found = [
-            BlockingSlot(name_of_task(each), _stays_down(self.state, each)) for each in self._blocking_replicas(task)
+            BlockingSlot(name_of_task(each), _will_stay_down(self.state, each))
+            for each in self._blocking_replicas(task)
         ]
-        return found or self._blocking_peers(task)
+        return found or self._blocking_slots_with_volumes(task)
 
-    def next_at(self) -> float | None:
+    def next_unblock_at(self) -> float | None:
         """The wall-clock time at which a recently restarted or moved slot stops blocking the others. None if none does."""
-        member_health = self.member_health() if self._stops_slots_in_turn else ()
+        member_health = self.member_health() if self._stops_one_slot_at_a_time else ()
         return earliest(each.settles_at for each in member_health if each.settles_at > self.state.now)
 
     def member_health(self) -> list[MemberHealth]:
@@ -158,26 +159,26 @@ class Disruptions:
         return self._member_health
 
     @cached_property
-    def _is_member(self) -> bool:
+    def _is_quorum_member(self) -> bool:
         return forms_quorum(self.state.snapshot, self.state.service)
 
     @cached_property
-    def _stops_slots_in_turn(self) -> bool:
+    def _stops_one_slot_at_a_time(self) -> bool:
         """Whether the slots must stop one after another.
 
         That applies to the members of a quorum. While any node is drained, it also applies to slots with volumes of
         their own, unless the service updates all at once."""
         snapshot, service = self.state.snapshot, self.state.service
-        if self._is_member or not peers_of(snapshot, service):
-            return self._is_member
+        if self._is_quorum_member or not peers_of(snapshot, service):
+            return self._is_quorum_member
         return not active_update_config(service).all_at_once and any(
             node.spec.availability == AVAILABILITY_DRAIN for node in snapshot.nodes
         )
 
-    def _blocking_members(self, task: Task) -> list[BlockingSlot]:
+    def _blocking_quorum_members(self, task: Task) -> list[BlockingSlot]:
         """The other members of the task's quorum that must become healthy or settle before the task may stop."""
         state, member_health = self.state, self.member_health()
-        if not serves(state, task) or task.canary:
+        if not serves_on_live_node(state, task) or task.canary:
             return []
         if state.is_shutting_down(task):
             others = (each for each in member_health if each.member.node_id != task.node_id)
@@ -193,17 +194,17 @@ class Disruptions:
             for each in blocking_members(member_health, stopping)
         ]
 
-    def _blocking_peers(self, task: Task) -> list[BlockingSlot]:
+    def _blocking_slots_with_volumes(self, task: Task) -> list[BlockingSlot]:
         """The other slots that must finish changing before this task may leave its drained node.
 
         This applies only if each slot has volumes of its own."""
         state = self.state
-        if not (self._stops_slots_in_turn and self._is_protected(task)) or state.is_shutting_down(task):
+        is_limited = self._stops_one_slot_at_a_time and self._is_limited_by_parallelism(task)
+        if not is_limited or state.is_shutting_down(task):
             return []
         others = [each for each in self.member_health() if each.is_changing and each.member.id != member_id(task)]
-        if len(others) < (active_update_config(state.service).parallelism or 1) or not _is_drained(
-            state.snapshot, task
-        ):
+        parallelism = active_update_config(state.service).parallelism or 1
+        if len(others) < parallelism or not _is_on_drained_node(state.snapshot, task):
             return []
         return [BlockingSlot(each.member.name, False, each.is_healthy) for each in others]
 
@@ -211,26 +212,26 @@ class Disruptions:
         """The newest task of each slot that is out of service, if these slots use up the update's parallelism.
 
         Empty if `task` may stop."""
-        if not self._is_protected(task):
+        if not self._is_limited_by_parallelism(task):
             return []
-        gaps, shuts_down = self._unavailable_slots, self.state.is_shutting_down(task)
-        if shuts_down or self.empties_node or _is_drained(self.state.snapshot, task):
-            gaps = [gap for gap in gaps if gap.node_id != task.node_id]
-        found = [gap.task for gap in gaps if gap.is_starting or not shuts_down]
+        unavailable, shuts_down = self._unavailable_slots, self.state.is_shutting_down(task)
+        if shuts_down or self.empties_node or _is_on_drained_node(self.state.snapshot, task):
+            unavailable = [each for each in unavailable if each.node_id != task.node_id]
+        found = [each.task for each in unavailable if each.is_starting or not shuts_down]
         if len(found) < (active_update_config(self.state.service).parallelism or 1):
             return []
-        is_rolled_back = self.state.is_rolling_back and self.state.is_dirty(task)
-        return [] if is_rolled_back and self._has_spare(task) else found
+        is_rolled_back = self.state.is_rolling_back and self.state.is_outdated(task)
+        return [] if is_rolled_back and self._has_other_serving_slot(task) else found
 
-    def _has_spare(self, task: Task) -> bool:
+    def _has_other_serving_slot(self, task: Task) -> bool:
         """Whether a task of another slot keeps serving if `task` stops."""
-        stopping = {slot_key(each) for each in (task, *(gap.task for gap in self._unavailable_slots))}
+        stopping = {slot_key(each) for each in (task, *(slot.task for slot in self._unavailable_slots))}
         others = (each for each in self.state.snapshot.tasks.of_service(task.service_id) if is_wanted(each))
         return any(
             slot_key(each) not in stopping and not each.canary and _keeps_serving(self.state, each) for each in others
         )
 
-    def _is_protected(self, task: Task) -> bool:
+    def _is_limited_by_parallelism(self, task: Task) -> bool:
         """Whether the update's parallelism limits when this task may stop.
 
         It does for a serving task, except in a job, a canary or a service that updates all at once. It does not if the
@@ -239,7 +240,7 @@ class Disruptions:
         if is_job(service.spec) or active_update_config(service).all_at_once:
             return False
         is_moving = state.node_condition(task) is NodeCondition.DATA_MOVING
-        return serves(state, task) and not (task.canary or task.verdict.failure or is_moving)
+        return serves_on_live_node(state, task) and not (task.canary or task.verdict.failure or is_moving)
 
     @cached_property
     def _unavailable_slots(self) -> list[UnavailableSlot]:
@@ -249,15 +250,15 @@ class Disruptions:
         if self.state.snapshot.tasks.count_running_and_healthy(self.state.service.id)[1] < healthy + len(self.idle):
             slots += self.state.slots(self.idle)
         return [
-            UnavailableSlot(slot.newest, _last_node(slot), self._is_starting(slot))
+            UnavailableSlot(slot.newest, _last_node_id(slot), self._is_slot_starting(slot))
             for slot in slots
-            if self._is_unavailable(slot)
+            if self._is_slot_unavailable(slot)
         ]
 
-    def _is_starting(self, slot: Slot) -> bool:
-        return not _stays_down(self.state, slot.newest) and not any(serves(self.state, task) for task in slot.current)
+    def _is_slot_starting(self, slot: Slot) -> bool:
+        return not _will_stay_down(self.state, slot.newest) and not has_serving_task(self.state, slot)
 
-    def _is_unavailable(self, slot: Slot) -> bool:
+    def _is_slot_unavailable(self, slot: Slot) -> bool:
         """Whether the slot is out of service in a way that uses up the update's parallelism."""
         state, service = self.state, self.state.service
         keeps_serving = any(_keeps_serving(state, task) for task in slot.current)
@@ -267,20 +268,20 @@ class Disruptions:
             return False  # the update's settings tolerate this failure, or it would have ended
         if slot.newest.opens_slot and is_unplaceable(slot.newest) and _belongs_to_update(state, slot.newest):
             return False  # the update has added this replica, which may need the room of an old task
-        is_kept_off = is_unplaceable(slot.newest) and not _last_node(slot)
+        is_kept_off = is_unplaceable(slot.newest) and not _last_node_id(slot)
         if not slot.newest.slot and (is_kept_off or state.node_condition(slot.newest) is not NodeCondition.OK):
             # A global service misses a node only if that node is lost with data, which a quorum may need.
-            is_lost = state.node_condition(slot.newest) is NodeCondition.LOST and bool(_last_node(slot))
-            if not is_lost or not any(local_volumes(state.snapshot, state.whole_spec, with_fresh=False)):
+            is_lost = state.node_condition(slot.newest) is NodeCondition.LOST and bool(_last_node_id(slot))
+            if not is_lost or not any(local_volumes(state.snapshot, state.spec_with_sidecars, with_fresh=False)):
                 return False
         return slot.newest.status.state != TASK_STATE_COMPLETE
 
 
 def _belongs_to_update(state: ServiceState, task: Task) -> bool:
-    return state.service.update_status.state == UPDATE_STATE_UPDATING and not state.is_dirty(task)
+    return state.service.update_status.state == UPDATE_STATE_UPDATING and not state.is_outdated(task)
 
 
-def _last_node(slot: Slot) -> str:
+def _last_node_id(slot: Slot) -> str:
     return next((task.node_id for task in reversed(slot.tasks) if has_run(task)), "")
 
 
@@ -295,17 +296,17 @@ def slots_blocking_stop(
     if service is None or revision is None or not is_serving(task) or main_of(snapshot, service.id) is not None:
         return []
     state = ServiceState(snapshot, service, revision, now)
-    return Disruptions(state, empties_node=not alone, reboots_node=in_reboot).holding(task)
+    return Disruptions(state, empties_node=not alone, reboots_node=in_reboot).blocking_slots(task)
 
 
-class Hold(NamedTuple):
+class LastingBlock(NamedTuple):
     """Why planned work on a service is blocked until a user acts, and what the user can do."""
 
     reason: str
     advice: str
 
 
-def find_lasting_block(snapshot: Snapshot, service: Service, now: float) -> Hold | None:
+def find_lasting_block(snapshot: Snapshot, service: Service, now: float) -> LastingBlock | None:
     """Why an update, rollback, drain or move of the service is blocked until a user acts, and what the user can do.
 
     None if nothing is blocked, or if the wait is only for starting tasks. `now` is the wall-clock time."""
@@ -314,33 +315,39 @@ def find_lasting_block(snapshot: Snapshot, service: Service, now: float) -> Hold
         return None
     state = ServiceState(snapshot, service, revision, now)
     disruptions = Disruptions(state)
-    keys = [key for key, tasks in snapshot.tasks.slots(service.id) if len(tasks) > 1 or _is_drained(snapshot, tasks[0])]
+    keys = [
+        key
+        for key, tasks in snapshot.tasks.slots(service.id)
+        if len(tasks) > 1 or _is_on_drained_node(snapshot, tasks[0])
+    ]
     for slot in state.slots(None if has_quorum else keys):
         if not slot.current or not (what := _pending_operation(state, slot, has_quorum=has_quorum)):
             continue
         old = (slot.older or slot.current)[-1]
-        holding = disruptions.holding(old)
-        if stuck := next((each.name for each in holding if each.is_lasting), ""):
+        blocking = disruptions.blocking_slots(old)
+        if stuck := next((each.name for each in blocking if each.is_lasting), ""):
             reason = f"{what} does not stop {name_of_task(old)} while {stuck} does not serve"
             if has_quorum:
-                return Hold(
+                return LastingBlock(
                     f"{reason}, because its quorum would have no healthy majority", quorum_repair_advice(state, stuck)
                 )
-            command = parallelism_advice(snapshot, service, len(holding) + 1)
-            return Hold(reason, f"repair {stuck} first. To accept that fewer replicas serve, perhaps none: {command}")
+            command = parallelism_advice(snapshot, service, len(blocking) + 1)
+            return LastingBlock(
+                reason, f"repair {stuck} first. To accept that fewer replicas serve, perhaps none: {command}"
+            )
     return None
 
 
 def _pending_operation(state: ServiceState, slot: Slot, *, has_quorum: bool) -> str:
     """Names the operation that is waiting to stop the slot's task, for example `the update`. Empty if there is none."""
     old, new = (slot.older or slot.current)[-1], slot.newest  # global tasks and moving volumes have no successor
-    if _is_drained(state.snapshot, old):
+    if _is_on_drained_node(state.snapshot, old):
         return f"the drain of {state.snapshot.nodes.name_of(old.node_id)}"
     if new.status.state == new.desired_state == TASK_STATE_READY or needs_old_address(new):
-        if has_quorum and not state.is_dirty(old):
+        if has_quorum and not state.is_outdated(old):
             return "the move"
         return "the rollback" if state.is_rolling_back else "the update"
-    volumes = volumes_with_primary(state.snapshot, state.whole_spec, old.service_name, old.slot)
+    volumes = volumes_with_primary(state.snapshot, state.spec_with_sidecars, old.service_name, old.slot)
     return "the move" if has_quorum and any(volume.home.next_node_id for volume in volumes) else ""
 
 

@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.controllers.disruption import Disruptions, Hold
+from orchestrator.core.controllers.disruption import Disruptions, LastingBlock
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.core.queries.lookup import name_of_task
 from orchestrator.core.queries.pods import main_of
@@ -61,7 +61,9 @@ def tasks_without_successor(
     ]
 
 
-def find_drain_block(snapshot: Snapshot, service: Service, now: float, node_ids: Collection[str] = ()) -> Hold | None:
+def find_drain_block(
+    snapshot: Snapshot, service: Service, now: float, node_ids: Collection[str] = ()
+) -> LastingBlock | None:
     """Why a drain cannot replace a task of the service, and how to stop that task anyway. None if it can replace all.
 
     With `node_ids`, only the drains of these nodes are considered."""
@@ -72,7 +74,7 @@ def find_drain_block(snapshot: Snapshot, service: Service, now: float, node_ids:
     anyway = f"To stop it anyway, shut its host down, or {stop}"
     if missed:
         anyway = f"Repair {missed} before you shut its host down. To stop it anyway, {stop}"
-    return Hold(
+    return LastingBlock(
         f"the drain of {snapshot.nodes.name_of(task.node_id)} leaves {name_of_task(task)} running, because {why}",
         f"it moves by itself when its successor can start. {anyway}",
     )
@@ -96,12 +98,12 @@ def _drained_tasks_of_service(snapshot: Snapshot, service: Service, node: Node, 
         task = next(each for each in slot.current if each.node_id == node.id and is_live(each))
         if state.node_condition(task) is not NodeCondition.DRAINING:
             continue
-        why = _why_no_successor(slot) if task.slot and not state.must_leave(task) else ""
-        missed = next((each.name for each in disruptions.holding(task) if each.is_lasting), "")
+        why = _why_successor_is_stuck(slot) if task.slot and not state.must_stop_unreplaced(task) else ""
+        missed = next((each.name for each in disruptions.blocking_slots(task) if each.is_lasting), "")
         yield DrainedTask(task, why or (missed and f"{missed} does not serve"), bool(why), missed)
 
 
-def _why_no_successor(slot: Slot) -> str:
+def _why_successor_is_stuck(slot: Slot) -> str:
     successor, status = slot.newest, slot.newest.status
     is_prepared = is_healthy(successor) or status.state == successor.desired_state == TASK_STATE_READY
     if not slot.older or is_prepared or not is_stuck(successor):

@@ -49,13 +49,15 @@ def p_value(new: ErrorRate, old: ErrorRate) -> float:
 
     This is Fisher's exact test, one-sided."""
 
-    def ways(total: int, chosen: int) -> float:
+    def log_combinations(total: int, chosen: int) -> float:
         return lgamma(total + 1) - lgamma(chosen + 1) - lgamma(total - chosen + 1)
 
     failed = new.errors + old.errors
-    everything, found = ways(new.requests + old.requests, failed), 0.0
+    everything, found = log_combinations(new.requests + old.requests, failed), 0.0
     for number in range(new.errors, min(failed, new.requests) + 1):
-        term = exp(ways(new.requests, number) + ways(old.requests, failed - number) - everything)
+        term = exp(
+            log_combinations(new.requests, number) + log_combinations(old.requests, failed - number) - everything
+        )
         found += term
         if term <= found * 1e-6 and new.share > old.share:  # the terms only shrink from here
             break

@@ -43,22 +43,26 @@ def route_check(route: Route, port: int) -> RouteCheck:
 
 
 @dataclass
-class Expectations:
+class ReadinessPlanner:
     """Decides, for one snapshot, which readiness checks a service's new tasks must pass before they replace others."""
 
     snapshot: Snapshot
     service: Service
 
-    def applied_to(self, new: Task) -> Task:
+    def add_checks_to(self, new: Task) -> Task:
         """Writes the checks that the task must pass into `new.expected`, and returns the task."""
-        if self._needs_expectation and (expected := self._of(new)).ByteSize() and not self._lacks_sidecar(new):
+        if (
+            self._needs_checks
+            and (expected := self._checks_for(new)).ByteSize()
+            and not self._may_sidecar_start_late(new)
+        ):
             new.expected.CopyFrom(expected)
-        if self._awaits_routes:
+        if self._must_open_route_ports:
             new.expected.awaits_routes = True
         elif (
             not new.expected.ports
             and (suspect := self._predecessor_on_silent_node(new))
-            and not self._lacks_sidecar(new)
+            and not self._may_sidecar_start_late(new)
         ):
             new.expected.ports.extend(suspect.status.open_ports)
         return new
@@ -72,27 +76,26 @@ class Expectations:
         tasks, nodes = self.snapshot.tasks.in_slot(new.service_id, slot_key(new)), self.snapshot.nodes
         return next((task for task in tasks if is_serving(task) and is_silent(nodes.get(task.node_id) or Node())), None)
 
-    def _of(self, new: Task) -> Expectation:
+    def _checks_for(self, new: Task) -> Expectation:
         """The ports that the new task must open and the routes that it must answer, judged by the tasks before it."""
         slot = () if new.opens_slot else self.snapshot.tasks.in_slot(new.service_id, slot_key(new))
         ran = [task for task in reversed(slot) if task.status.HasField("running_since")]
         same = next((task for task in ran if task.revision_id == new.revision_id), None)
         is_update = bool(slot) and same is None and slot[-1].revision_id != new.revision_id
         # A slow task is given up only for one that works, or once to fail its update.
-        expected = Expectation(has_deadline=new.canary or is_update or any(map(self._serves, slot)))
+        expected = Expectation(has_deadline=new.canary or is_update or any(map(self._serves_on_live_node, slot)))
         model = same or next(iter(ran), None) or self._serving_task
-        if self._inherits_ports and model is not None:
+        if self._must_open_predecessor_ports and model is not None:
             expected.ports.extend(model.status.open_ports)
             if is_update and DATABASE_PORTS.isdisjoint(expected.ports):
-                expected.front_id = self._front_id
+                expected.front_id = self._frontend_service_id
         if model is None and not is_update:
-            expected.ports.extend(self._ports_of_original)
+            expected.ports.extend(self._ports_in_original_stack)
         expected.is_first = self._is_public and same is None and self._serving_task is None
-        if self._checks_routes:
+        if self._must_answer_on_routes:
             others = (*reversed(slot), self._serving_task) if new.canary or is_update else reversed(slot)
-            old = next(
-                (task for task in others if task and task.revision_id != new.revision_id and self._serves(task)), None
-            )
+            earlier = (task for task in others if task and task.revision_id != new.revision_id)
+            old = next(filter(self._serves_on_live_node, earlier), None)
             if old is not None:
                 expected.route_checks.extend(islice(self._route_checks(new, old), MAX_ROUTE_CHECKS))
         return expected
@@ -105,17 +108,22 @@ class Expectations:
                 check.old_revision_id, check.old_port = old.revision_id, old_port
                 yield check
 
-    def _serves(self, task: Task) -> bool:
+    def _serves_on_live_node(self, task: Task) -> bool:
         node = self.snapshot.nodes.get(task.node_id)
         return is_serving(task) and node is not None and node.status.state != NODE_STATE_DOWN
 
     @cached_property
-    def _needs_expectation(self) -> bool:
-        has_reason = self._inherits_ports or self._awaits_routes or self._has_check or self._ports_of_original
+    def _needs_checks(self) -> bool:
+        has_reason = (
+            self._must_open_predecessor_ports
+            or self._must_open_route_ports
+            or self._has_readiness_check
+            or self._ports_in_original_stack
+        )
         return not is_job(self.service.spec) and bool(has_reason)
 
     @cached_property
-    def _ports_of_original(self) -> list[int]:
+    def _ports_in_original_stack(self) -> list[int]:
         """The ports that this service's task must open in a rehearsal, which tries a release on a clone of the stack.
 
         These are the ports that the same service has open in the original stack. The clone's first task must open them
@@ -123,32 +131,32 @@ class Expectations:
         the service has a readiness check."""
         name, stack = self.service.spec.name, self.service.spec.labels.get(STACK_LABEL, "")
         clone = stack_named(self.snapshot, stack).copy
-        if not clone.rehearsal_id or self._has_check:
+        if not clone.rehearsal_id or self._has_readiness_check:
             return []
         original = self.snapshot.services.by_name(clone.source + name.removeprefix(stack)) or Service()
         return list((serving_task(self.snapshot, original) or Task()).status.open_ports)
 
     @cached_property
-    def _has_check(self) -> bool:
+    def _has_readiness_check(self) -> bool:
         return bool(self.service.spec.task.container.readiness.ByteSize())
 
     @cached_property
-    def _awaits_routes(self) -> bool:
+    def _must_open_route_ports(self) -> bool:
         """Whether a new task must open the ports of its routes.
 
         This also applies to services of Docker's clients: Docker has no routes, so there is no Docker default to
         preserve."""
         spec = self.service.spec
-        asks = self._has_check or spec.task.container.HasField("start_timeout")
+        asks = self._has_readiness_check or spec.task.container.HasField("start_timeout")
         return bool(spec.routes) and (asks or is_safe_swarm(self.snapshot))
 
     @cached_property
-    def _inherits_ports(self) -> bool:
+    def _must_open_predecessor_ports(self) -> bool:
         spec = self.service.spec
         return not spec.routes and has_safe_updates(self.snapshot, spec)
 
     @cached_property
-    def _checks_routes(self) -> bool:
+    def _must_answer_on_routes(self) -> bool:
         spec = self.service.spec
         return bool(spec.routes) and not spec.no_route_check and has_safe_updates(self.snapshot, spec)
 
@@ -163,12 +171,12 @@ class Expectations:
         return has_entrance and has_safe_updates(self.snapshot, spec)
 
     @cached_property
-    def _has_loose_sidecar(self) -> bool:
+    def _has_sidecar_outside_pod(self) -> bool:
         return has_sidecar_outside_pod(self.snapshot, self.service)
 
-    def _lacks_sidecar(self, new: Task) -> bool:
+    def _may_sidecar_start_late(self, new: Task) -> bool:
         """Whether a sidecar may start later than the new task, so that some ports may open late."""
-        return self._has_loose_sidecar or len(new.sidecars) < len(sidecars_of(self.snapshot, self.service.id))
+        return self._has_sidecar_outside_pod or len(new.sidecars) < len(sidecars_of(self.snapshot, self.service.id))
 
     @cached_property
     def _serving_task(self) -> Task | None:
@@ -176,6 +184,6 @@ class Expectations:
         return serving_task(self.snapshot, self.service) if healthy else None
 
     @cached_property
-    def _front_id(self) -> str:
+    def _frontend_service_id(self) -> str:
         """The id of a service with routes that calls this one, such as an nginx in front of it. Empty if there is none."""
         return min((each.id for each in clients_of(self.snapshot, self.service) if each.spec.routes), default="")

@@ -27,7 +27,7 @@ def expected_tasks(snapshot: Snapshot, service: Service) -> int:
     if service.removing or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
         return 0  # an unfinished deployment has a finding of its own
     mode = mode_of(with_stopped(service, False) if service.HasField("restore_stop") else service)
-    desired = mode.desired(snapshot, service)
+    desired = mode.desired_task_count(snapshot, service)
     if mode.follows_nodes and not desired and not is_job(service.spec):
         return int(_should_have_task(snapshot, service))
     pod = filter(None, (service, main_of(snapshot, service.id)))  # a sidecar ends with its main task
@@ -35,7 +35,7 @@ def expected_tasks(snapshot: Snapshot, service: Service) -> int:
 
 
 def _count_finished_slots(snapshot: Snapshot, service: Service) -> int:
-    completed = mode_of(service).completed(snapshot, service)
+    completed = mode_of(service).completed_task_count(snapshot, service)
     return 0 if completed and is_server(service, snapshot.tasks.of_service(service.id)) else completed
 
 

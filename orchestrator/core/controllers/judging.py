@@ -25,8 +25,8 @@ from swarm.v1.types_pb2 import NODE_STATE_DOWN, UPDATE_STATE_UPDATING, Node, Ser
 
 from orchestrator.core.controllers.canaries import canary_state
 from orchestrator.core.controllers.error_rates import ENOUGH_REQUESTS, MIN_ERRORS, ErrorRate
-from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, gets_verdict
-from orchestrator.core.controllers.recovery import recovered_at, recovered_from_restarts_at
+from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_error_rate_check, is_error_rate_measurable
+from orchestrator.core.controllers.recovery import recovered_from_restarts_at, stack_recovered_at
 from orchestrator.core.controllers.service_view import ServiceState
 from orchestrator.core.queries.stacks import services_in_same_stack, services_of
 from orchestrator.core.services.site_watch import watch_of
@@ -99,9 +99,9 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
     serving = [task for task in snapshot.tasks_except_on_silent_nodes(service.id) if is_serving(task)]
     monitor = monitor_period(service.spec.update)
     ages = {task.id: now - seconds_of(task.status.recorded_at) for task in serving}
-    new, has_old_pods = _new_tasks(snapshot, service, state)
+    new, has_old_pods = _find_new_task_ids(snapshot, service, state)
     due = [task for task in serving if task.id in new and ages[task.id] >= min(monitor, INTERVAL)]
-    tasks = [task for task in due if gets_verdict(service, task) and _is_on_trial(state, task)]
+    tasks = [task for task in due if is_error_rate_measurable(service, task) and _needs_error_rate_check(state, task)]
     if not tasks:
         return None
     old_serve = any(task.id not in new for task in serving) and canary_percent(service) < 100
@@ -115,7 +115,7 @@ def trial_of(snapshot: Snapshot, service: Service, now: float) -> Trial | None:
         is_sticky=any(route.sticky for route in service.spec.routes),
         has_share=not state.is_canary or canary_percent(service) > 0,
         front_id=tasks[0].expected.front_id,
-        rejected=_rejected_revisions(snapshot, service, serving),
+        rejected=_revisions_failed_for_errors(snapshot, service, serving),
         extendable=frozenset(task.id for task in tasks if ages[task.id] < monitor + EXTENSION and not state.is_canary),
         new_pods=new if has_old_pods else frozenset(),
         is_disturbed=_may_errors_have_other_cause(snapshot, service, tasks[0].expected.front_id, now),
@@ -134,24 +134,24 @@ def _may_errors_have_other_cause(snapshot: Snapshot, service: Service, front_id:
         return not service.HasField("canary") and now < recovered_from_restarts_at(snapshot, others, began)
     watch = watch_of(service)
     has_baseline = watch is not None and any(each.service_id == front_id for each in watch.baselines)
-    return not has_baseline or any(map(_is_updating, others)) or now < recovered_at(snapshot, stack, began)
+    return not has_baseline or any(map(_is_updating, others)) or now < stack_recovered_at(snapshot, stack, began)
 
 
-def _new_tasks(snapshot: Snapshot, service: Service, state: ServiceState) -> tuple[frozenset[str], bool]:
+def _find_new_task_ids(snapshot: Snapshot, service: Service, state: ServiceState) -> tuple[frozenset[str], bool]:
     """The ids of the tasks that have the new revision and the new sidecars.
 
     Also returns whether other tasks have the new revision but old sidecars."""
     alike = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id == state.revision.id]
-    new = frozenset(task.id for task in alike if not state.old_sidecars(task))
+    new = frozenset(task.id for task in alike if not state.outdated_sidecar_ids(task))
     return new, len(new) < len(alike)
 
 
-def _is_on_trial(state: ServiceState, task: Task) -> bool:
+def _needs_error_rate_check(state: ServiceState, task: Task) -> bool:
     """Whether the task's 5xx rate must still be checked. A canary's task is checked until it fails."""
-    return awaits_verdict(state.service, task) or (state.is_canary and not task.verdict.failure)
+    return awaits_error_rate_check(state.service, task) or (state.is_canary and not task.verdict.failure)
 
 
-def _rejected_revisions(snapshot: Snapshot, service: Service, serving: Sequence[Task]) -> frozenset[str]:
+def _revisions_failed_for_errors(snapshot: Snapshot, service: Service, serving: Sequence[Task]) -> frozenset[str]:
     """The ids of the revisions that failed for their 5xx rate and no longer serve, except the previous revision."""
     failed = {task.revision_id for task in snapshot.tasks.of_service(service.id) if task.verdict.failure}
     return frozenset(failed - {service.previous_revision_id, *(task.revision_id for task in serving)})
@@ -186,12 +186,12 @@ def failure_reasons(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str,
     if trial.is_disturbed:
         return {}
     if trial.front_id:
-        return _failures_behind_front(trial, traffic)
+        return _failures_by_frontend_errors(trial, traffic)
     usual = _baseline_rate(trial, traffic)
     excuses = list(_other_baseline_rates(trial, traffic))
 
     def is_worse(rate: ErrorRate, recent: ErrorRate) -> bool:
-        is_unexplained = all(map(rate.exceeds, excuses)) and not _has_warmed_up(recent, usual)
+        is_unexplained = all(map(rate.exceeds, excuses)) and not _have_errors_subsided(recent, usual)
         return trial.has_share and is_unexplained and rate.is_clearly_above(usual)
 
     whole, recent = _rate_of_new_tasks(trial, traffic.during), _rate_of_new_tasks(trial, traffic.recent)
@@ -204,7 +204,7 @@ def failure_reasons(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str,
     return found
 
 
-def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
+def _failures_by_frontend_errors(trial: Trial, traffic: Windows[ServiceTraffic]) -> dict[str, str]:
     """Maps each new task's id to why it fails, judged by the responses of the frontend that calls it, such as nginx.
 
     The errors must last until now, because a stop-first update causes some before its new task serves."""
@@ -221,22 +221,26 @@ def _failures_behind_front(trial: Trial, traffic: Windows[ServiceTraffic]) -> di
     }
 
 
-def _suspect_task_ids(trial: Trial, traffic: Windows[ServiceTraffic]) -> frozenset[str]:
+def _task_ids_needing_more_requests(trial: Trial, traffic: Windows[ServiceTraffic]) -> frozenset[str]:
     """The ids of the new tasks that may not pass yet: many of their requests fail, but too few to rule out chance.
 
     Only the errors of tasks without a verdict are considered."""
 
-    def own(window: ServiceTraffic) -> ErrorRate:
+    def rate_of_due_tasks(window: ServiceTraffic) -> ErrorRate:
         if trial.front_id:
             return _rate_of_new_tasks(trial, window)
         return ErrorRate.of(*(window.tasks.get(task.id) for task in trial.tasks))
 
-    during, recent, usual = own(traffic.during), own(traffic.recent), _baseline_rate(trial, traffic)
-    looks_bad = during.share >= SUSPICIOUS and during.exceeds(usual) and not _has_warmed_up(recent, usual)
+    during, recent, usual = (
+        rate_of_due_tasks(traffic.during),
+        rate_of_due_tasks(traffic.recent),
+        _baseline_rate(trial, traffic),
+    )
+    looks_bad = during.share >= SUSPICIOUS and during.exceeds(usual) and not _have_errors_subsided(recent, usual)
     return trial.extendable if looks_bad else frozenset()
 
 
-def _has_warmed_up(recent: ErrorRate, usual: ErrorRate) -> bool:
+def _have_errors_subsided(recent: ErrorRate, usual: ErrorRate) -> bool:
     return recent.requests >= ENOUGH_REQUESTS and not recent.exceeds(usual)
 
 
@@ -285,7 +289,7 @@ def _other_baseline_rates(trial: Trial, traffic: Windows[ServiceTraffic]) -> Ite
 def verdict_changes(snapshot: Snapshot, trial: Trial, traffic: Windows[ServiceTraffic]) -> list[Change]:
     """The changes that store each due task's verdict, passed or failed. `snapshot` may be newer than `trial`."""
     failed, changes = failure_reasons(trial, traffic), list[Change]()
-    for task_id in sorted({*failed, *(trial.finished - _suspect_task_ids(trial, traffic))}):
+    for task_id in sorted({*failed, *(trial.finished - _task_ids_needing_more_requests(trial, traffic))}):
         if (task := snapshot.tasks.get(task_id)) is not None:
             judged = copy_of(task)
             judged.verdict.failure = failed.get(task_id, "")

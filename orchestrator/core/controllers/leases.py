@@ -38,7 +38,7 @@ RIVAL_CHECK_INTERVAL = 2.0  # seconds; tasks of other nodes do not trigger a loo
 
 
 @dataclass
-class Stopwatch:
+class StateStopwatch:
     """Measures for how long this leader has seen objects in the same state."""
 
     _seen: dict[str, tuple[Hashable, float]] = field(default_factory=dict)  # by id: the state, and since when
@@ -59,7 +59,7 @@ class Stopwatch:
 class TaskLeases:
     """Revokes and renews the leases of tasks, and times the revoked ones. A new leader starts without any timers."""
 
-    _revoked: dict[str, Stopwatch] = field(default_factory=dict)  # by node
+    _revoked: dict[str, StateStopwatch] = field(default_factory=dict)  # by node
     _due: dict[str, float] = field(default_factory=dict)  # when to look at each node, as wall-clock time
     _with_writers: set[str] = field(default_factory=set)  # the nodes where a sole writer has a lease
 
@@ -67,7 +67,7 @@ class TaskLeases:
         """Marks nodes for the next step. Call this when the nodes, or their tasks with leases, have changed."""
         self._due.update(dict.fromkeys(filter(None, node_ids), 0.0))
 
-    def touch_writers(self) -> None:
+    def touch_sole_writers(self) -> None:
         """Makes the next step check the leases of sole writers, the only tasks that may write to some shared storage.
 
         Call this when any service or node has changed, because these leases may no longer be needed."""
@@ -84,7 +84,7 @@ class TaskLeases:
         return [change for node_id in due for change in self._update_leases_on_node(snapshot, node_id, now, steady)]
 
     def _update_leases_on_node(self, snapshot: Snapshot, node_id: str, now: float, steady: float) -> Iterator[Change]:
-        watch, wakes = self._revoked.get(node_id) or Stopwatch(), []
+        watch, wakes = self._revoked.get(node_id) or StateStopwatch(), []
         leased = (task for task in snapshot.tasks.on_node(node_id) if task.lease and not is_confirmed_stopped(task))
         self._with_writers.discard(node_id)
         for task in sorted(leased, key=lambda task: task.id):

@@ -66,31 +66,31 @@ class ControlLoop:
         self._snapshot, watch = self.store.watch()
         with watch:
             core.touch_all(self._snapshot)
-            while await self._round(core, watch):
-                await self._wait(core, watch)
+            while await self._run_rounds(core, watch):
+                await self._wait_for_work(core, watch)
         log.info("the control loop stops: this manager is no longer the leader")
 
-    async def _round(self, core: ControlCore, watch: Watch) -> bool:
+    async def _run_rounds(self, core: ControlCore, watch: Watch) -> bool:
         """Decides and commits until there is nothing left to change. Returns False if this manager no longer leads."""
         conflicts = 0
         while True:
             if (rest := self._pause_until - self.clock.monotonic()) > 0:
                 await asyncio.sleep(rest)
             began = self.clock.monotonic()
-            decision = await self._decide(core, watch.take())
+            decision = await self._decide_round(core, watch.take())
             if not decision.changes:
                 return True
             try:
                 await self.transactions.commit_in_parts(decision.changes)
             except (Conflict, AlreadyExists) as error:
                 # AlreadyExists: another service published a port that this round had chosen.
-                core.again()
+                core.repeat_last_round()
                 conflicts += 1
                 log.debug("retrying the round after a conflict: %s", error)
                 if conflicts > MAX_CONFLICTS:
                     raise InternalError(f"the control loop cannot write its decisions: {error}") from error
             except (OutcomeUnknown, ResourceExhausted, Unavailable) as error:
-                core.again()
+                core.repeat_last_round()
                 if not await self._wait_until_writable(error):
                     return False
             else:
@@ -117,7 +117,7 @@ class ControlLoop:
                 return self.transactions.may_write()
         return False
 
-    async def _decide(self, core: ControlCore, events: Events | None) -> Decision:
+    async def _decide_round(self, core: ControlCore, events: Events | None) -> Decision:
         if events is not None:
             self._snapshot = events.snapshot
             if events.changes is None:
@@ -125,7 +125,7 @@ class ControlLoop:
             else:
                 core.touch(events.snapshot, events.changes)
         snapshot, now, steady = self._snapshot, self.clock.wall(), self.clock.monotonic()
-        if core.effort(snapshot, now) < LARGE:
+        if core.estimate_round_size(snapshot, now) < LARGE:
             decision = core.decide(snapshot, now, steady)
         else:
             decision = await asyncio.to_thread(core.decide, snapshot, now, steady)
@@ -134,7 +134,7 @@ class ControlLoop:
             self._pause_until = steady + took + min(took, MAX_PAUSE)
         return decision
 
-    async def _wait(self, core: ControlCore, watch: Watch) -> None:
+    async def _wait_for_work(self, core: ControlCore, watch: Watch) -> None:
         """Waits for the next event or the core's next wake-up time."""
         wake_at = core.wake_at()
         timeout = None if wake_at is None else max(0.0, wake_at - self.clock.wall())

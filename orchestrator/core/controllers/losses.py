@@ -60,7 +60,7 @@ class ReplacementBudget:
     held_until: float = 0.0  # wall-clock time; until then no task is replaced
     _losses: dict[tuple[str, str], set[float]] = field(default_factory=dict)  # node and run of its agent → recent times
 
-    def observe(self, snapshot: Snapshot, now: float) -> None:
+    def count_lost_nodes(self, snapshot: Snapshot, now: float) -> None:
         """Counts the lost nodes. Called before each round. `now` is the wall-clock time."""
         down, ready = len(snapshot.nodes.ids_in(NODE_STATE_DOWN)), len(snapshot.nodes.ids_in(NODE_STATE_READY))
         self.paced = down > 1 and down >= MASS_LOSS_SHARE * len(snapshot.nodes)
@@ -78,7 +78,7 @@ class ReplacementBudget:
         running all the time."""
         return len(self._losses.get((node.id, node.status.boot_id), ())) >= FLAP_THRESHOLD
 
-    def take(self) -> bool:
+    def try_take_token(self) -> bool:
         """Returns whether one more task may be replaced now. Uses up a token if replacements are limited."""
         if self.filled_at < self.held_until:
             return False
@@ -89,7 +89,7 @@ class ReplacementBudget:
         self.tokens -= 1
         return True
 
-    def next_at(self) -> float:
+    def next_token_at(self) -> float:
         """The wall-clock time at which the next task of a lost node may be replaced."""
         if self.filled_at < self.held_until:
             return min(self.held_until, self.filled_at + STRAGGLER_GRACE_PERIOD)  # most nodes may return meanwhile

@@ -71,13 +71,13 @@ def health_of_members(state: ServiceState) -> list[MemberHealth]:
 
 
 def _member_health(state: ServiceState, member: QuorumMember, slots: int) -> MemberHealth:
-    service, settles_at = state.service, _settles_at(state, member)
+    service, settles_at = state.service, _member_settles_at(state, member)
     serving = [task for task in member.tasks if is_serving(task) and state.node_condition(task) in _UP]
     serving = [task for task in serving if not task.verdict.failure]
-    is_healthy = not service.stopped and not all(state.must_stop(task) for task in serving)
+    is_healthy = not service.stopped and not all(state.is_about_to_stop(task) for task in serving)
     shrinks = mode_name(service.spec) == "replicated" and not service.waiting and slots > current_replicas(service)
     is_replaced = not is_healthy and (bool(serving) or _is_replacement_under_way(state, member))
-    is_changing = is_replaced or shrinks or settles_at > state.now or _fails_update(state, member, slots)
+    is_changing = is_replaced or shrinks or settles_at > state.now or _is_about_to_fail_update(state, member, slots)
     return MemberHealth(member, is_healthy, is_changing, settles_at)
 
 
@@ -85,9 +85,9 @@ def _is_replacement_under_way(state: ServiceState, member: QuorumMember) -> bool
     """Whether the member's old task is stopping, its volumes are moving, or its new task is starting without
     trouble."""
     wanted = [task for task in member.tasks if is_wanted(task)]
-    if any(not is_wanted(task) and not state.is_released(task) for task in member.tasks):
+    if any(not is_wanted(task) and not state.has_released_slot(task) for task in member.tasks):
         return True
-    if any(home.next_node_id and home.HasField("leaving_since") for home in _volume_homes(state, member)):
+    if any(home.next_node_id and home.HasField("leaving_since") for home in _primaries_of_volumes(state, member)):
         return True
     return any(
         task.status.state < types.TASK_STATE_RUNNING
@@ -97,33 +97,36 @@ def _is_replacement_under_way(state: ServiceState, member: QuorumMember) -> bool
     )
 
 
-def _volume_homes(state: ServiceState, member: QuorumMember) -> list[types.VolumeHome]:
-    volumes = volumes_with_primary(state.snapshot, state.whole_spec, state.service.spec.name, member.slot)
+def _primaries_of_volumes(state: ServiceState, member: QuorumMember) -> list[types.VolumeHome]:
+    volumes = volumes_with_primary(state.snapshot, state.spec_with_sidecars, state.service.spec.name, member.slot)
     return [volume.home for volume in volumes]
 
 
-def _settles_at(state: ServiceState, member: QuorumMember) -> float:
+def _member_settles_at(state: ServiceState, member: QuorumMember) -> float:
     """The wall-clock time until which a quorum's member that has just stopped, moved or started blocks the others.
 
     A new version must also outlive its monitor period, so that a bad one stops at the first member."""
     service, config, task = state.service, active_update_config(state.service), member.serving
     stopped = (each for each in member.tasks if each.status.state == types.TASK_STATE_SHUTDOWN and has_run(each))
-    steps = [*(each.status.recorded_at for each in stopped), *(home.since for home in _volume_homes(state, member))]
+    steps = [
+        *(each.status.recorded_at for each in stopped),
+        *(home.since for home in _primaries_of_volumes(state, member)),
+    ]
     ends = [seconds_of(step) + SETTLE_TIME for step in steps]
     if task is not None:
         waits = [SETTLE_TIME]
-        if not state.is_dirty(task) and any(each.revision_id != task.revision_id for each in member.tasks[-2:]):
+        if not state.is_outdated(task) and any(each.revision_id != task.revision_id for each in member.tasks[-2:]):
             is_updating = service.update_status.state in IN_PROGRESS
             waits += [seconds_of(config.delay), monitor_period(config) if is_updating else 0.0]
-            ends.append(state.watched_until or 0.0)
+            ends.append(state.crash_watch_ends_at or 0.0)
         ends.append(seconds_of(task.status.recorded_at) + max(waits))
     return max(ends, default=0.0)
 
 
-def _fails_update(state: ServiceState, member: QuorumMember, slots: int) -> bool:
+def _is_about_to_fail_update(state: ServiceState, member: QuorumMember, slots: int) -> bool:
     """Whether this member's failure is about to pause or roll back the update.
 
-    The quorum's other services must learn of that before they stop a member (`failure_of_peer`)."""
+    The quorum's other services must learn of that before they stop a member (`update_failure_in_quorum`)."""
     if (
         state.service.update_status.state != types.UPDATE_STATE_UPDATING
         or state.service.waiting
@@ -134,7 +137,7 @@ def _fails_update(state: ServiceState, member: QuorumMember, slots: int) -> bool
     return failed is not None and bool(update_failure(state.service, [failed], slots))
 
 
-def failure_of_peer(state: ServiceState, service: types.Service) -> str:
+def update_failure_in_quorum(state: ServiceState, service: types.Service) -> str:
     """Why the update of another service in the same quorum has failed since this service's update began.
 
     Empty if none has failed. `service` has the status of this service's update."""

@@ -55,7 +55,7 @@ def awaited_nodes(mesh: Mesh, nodes: Iterable[Node]) -> list[Node]:
     return [node for node in nodes if _takes_part_in_rotation(node) and node.description.mesh.step != mesh.step]
 
 
-def mesh_traits(node: object) -> tuple[object, ...] | None:
+def node_fields_for_mesh(node: object) -> tuple[object, ...] | None:
     """The fields of a node that `keep_mesh` and the checks for encryption keys depend on. None if `node` is no node."""
     if not isinstance(node, Node):
         return None

@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import (
     TaskStatus,
 )
 
-from orchestrator.core.controllers.expectations import Expectations
+from orchestrator.core.controllers.expectations import ReadinessPlanner
 from orchestrator.core.controllers.rebalancing import Move, plan_moves
 from orchestrator.core.services.roles import with_role
 from orchestrator.core.services.sole_writers import never_overlaps_tasks
@@ -41,10 +41,10 @@ def rebalance(snapshot: Snapshot, now: float, new_id: Callable[[], str]) -> Deci
 
 
 def begin_moves(snapshot: Snapshot, moves: Iterable[Move], now: float, new_id: Callable[[], str]) -> list[Create]:
-    return [Create(_successor(snapshot, move, now, new_id())) for move in moves]
+    return [Create(_new_task_for_move(snapshot, move, now, new_id())) for move in moves]
 
 
-def _successor(snapshot: Snapshot, move: Move, now: float, task_id: str) -> Task:
+def _new_task_for_move(snapshot: Snapshot, move: Move, now: float, task_id: str) -> Task:
     service = snapshot.services[move.task.service_id]
     stop_first = effective_update(snapshot, service).order == UPDATE_ORDER_STOP_FIRST or never_overlaps_tasks(
         snapshot, service
@@ -61,4 +61,4 @@ def _successor(snapshot: Snapshot, move: Move, now: float, task_id: str) -> Task
         sidecars=move.task.sidecars,
     )
     task = with_role(snapshot, service, task)
-    return DataSettings(snapshot, service).applied_to(Expectations(snapshot, service).applied_to(task))
+    return DataSettings(snapshot, service).applied_to(ReadinessPlanner(snapshot, service).add_checks_to(task))

@@ -27,10 +27,10 @@ def orphan_tasks(snapshot: Snapshot, node_id: str, now: float) -> Decision:
             return Decision(wake_at=at)
     why = "the node was removed from the swarm" if node is None else "the node has been down for a day"
     tasks = sorted(snapshot.tasks.on_node(node_id), key=lambda task: task.id)
-    return Decision(tuple(change for task in tasks if not is_ended(task) for change in _orphan(task, why, now)))
+    return Decision(tuple(change for task in tasks if not is_ended(task) for change in _orphan_task(task, why, now)))
 
 
-def _orphan(task: Task, why: str, now: float) -> Iterable[Change]:
+def _orphan_task(task: Task, why: str, now: float) -> Iterable[Change]:
     status = TaskStatus()
     status.CopyFrom(task.status)
     status.state, status.error = TASK_STATE_ORPHANED, why

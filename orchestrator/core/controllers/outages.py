@@ -56,7 +56,7 @@ def replacement_due_at(view: ServiceView, task: Task) -> float:
     return _node_state_since(view, task) + SILENT_NODE_WAIT if waits else 0.0
 
 
-def is_lost_for_good(state: ServiceState, slot: Slot) -> bool:
+def is_job_task_lost_for_good(state: ServiceState, slot: Slot) -> bool:
     """Whether a job has lost the slot's task with its node, and its restart policy allows no other attempt.
 
     The task may still run on that node. Always False for a global job, which skips the nodes that are down."""
@@ -69,7 +69,7 @@ def is_lost_for_good(state: ServiceState, slot: Slot) -> bool:
     is_lost = (
         is_ended(task) or node is None or (is_silent(node) and _node_state_since(state, task) + JOB_WAIT <= state.now)
     )
-    return is_lost and not allows_restart(task, slot.tasks, state.policy_of(task), state.now)
+    return is_lost and not allows_restart(task, slot.tasks, state.restart_policy_of(task), state.now)
 
 
 def is_tied_to_node(state: ServiceState, task: Task) -> bool:
@@ -82,7 +82,7 @@ def is_tied_to_node(state: ServiceState, task: Task) -> bool:
     if state.is_sole_writer and not task.lease and shared_storage_of(state.snapshot, task):
         return True
     others = (node for node in state.snapshot.nodes if node.id != task.node_id)
-    return _has_data(state, task) or not any(_is_allowed(state, node) for node in others)
+    return _has_data_on_node(state, task) or not any(_may_run_on_node(state, node) for node in others)
 
 
 def is_stateless_on_silent_node(state: ServiceState, task: Task) -> bool:
@@ -90,7 +90,7 @@ def is_stateless_on_silent_node(state: ServiceState, task: Task) -> bool:
     if state.node_condition(task) is not NodeCondition.LOST or not is_silent(state.snapshot.nodes[task.node_id]):
         return False
     is_stateless = not (
-        _has_data(state, task) or state.writes_to_shared_storage or is_job(state.service.spec) or task.lease
+        _has_data_on_node(state, task) or state.writes_to_shared_storage or is_job(state.service.spec) or task.lease
     )
     return is_stateless and _may_stay_on_node(state, task)
 
@@ -124,7 +124,7 @@ def successor_dropped_at(state: ServiceState, successor: Task, old: Task) -> flo
     """The wall-clock time at which to drop the task that was to replace `old`, because the node of `old` is back.
 
     None if that successor is still needed."""
-    is_same = successor.revision_id == old.revision_id if state.is_dirty(successor) else not state.is_dirty(old)
+    is_same = successor.revision_id == old.revision_id if state.is_outdated(successor) else not state.is_outdated(old)
     if not is_same or state.node_condition(old) is not NodeCondition.OK or not _may_stay_on_node(state, old):
         return None
     if not successor.node_id:
@@ -146,25 +146,25 @@ def _may_stay_on_node(state: ServiceState, task: Task) -> bool:
         return False
     node = state.snapshot.nodes[task.node_id]
     has_gone = node.description.shutting_down or has_left(node)
-    return not has_gone and _is_allowed(state, node) and _volumes_stay_on_node(state, task)
+    return not has_gone and _may_run_on_node(state, node) and _volumes_stay_on_node(state, task)
 
 
-def _is_allowed(state: ServiceState, node: Node) -> bool:
+def _may_run_on_node(state: ServiceState, node: Node) -> bool:
     return node.spec.availability != AVAILABILITY_DRAIN and all(each.allows(node) for each in state.constraints)
 
 
-def _has_data(state: ServiceState, task: Task) -> bool:
-    has_volumes = any(local_volumes(state.snapshot, state.whole_spec, with_fresh=False))
+def _has_data_on_node(state: ServiceState, task: Task) -> bool:
+    has_volumes = any(local_volumes(state.snapshot, state.spec_with_sidecars, with_fresh=False))
     return has_volumes or state.has_anonymous_data_in(slot_key(task)) or any(directories_of(state.snapshot, task))
 
 
 def _volumes_stay_on_node(state: ServiceState, task: Task) -> bool:
-    volumes = volumes_with_primary(state.snapshot, state.whole_spec, task.service_name, task.slot)
+    volumes = volumes_with_primary(state.snapshot, state.spec_with_sidecars, task.service_name, task.slot)
     node = state.snapshot.nodes[task.node_id]
-    return all(each.home.node_id == node.id and not _stops_tasks(each.home, node) for each in volumes)
+    return all(each.home.node_id == node.id and not _must_stop_tasks_for_move(each.home, node) for each in volumes)
 
 
-def _stops_tasks(primary: VolumeHome, node: Node) -> bool:
+def _must_stop_tasks_for_move(primary: VolumeHome, node: Node) -> bool:
     """Whether the managers must stop the volume's tasks, because the volume is leaving this node.
 
     They need not if the node sends no heartbeats. The volume then only loses its lease, and the node stops the tasks

@@ -27,29 +27,31 @@ def current_update_order(state: ServiceState) -> UpdateOrder.ValueType:
     return active_update_config(service).order or state.default_order or stack_rollback_order(state.snapshot, service)
 
 
-def must_wait_for(state: ServiceState, slot: Slot, stopping: Sequence[Task]) -> bool:
+def must_wait_for_stopping_tasks(state: ServiceState, slot: Slot, stopping: Sequence[Task]) -> bool:
     """Whether the slot's next task may only start after these tasks have stopped."""
-    return bool(stopping) and (len(stopping) > MAX_STOPPING or not _may_overlap(state, slot, stopping))
+    return bool(stopping) and (
+        len(stopping) > MAX_STOPPING or not _may_start_beside_stopping_tasks(state, slot, stopping)
+    )
 
 
-def delays_update(state: ServiceState, slot: Slot) -> bool:
+def is_update_waiting_for_stop(state: ServiceState, slot: Slot) -> bool:
     """Whether the service's update or rollback waits for the slot's stopping tasks."""
-    return must_wait_for(state, slot, slot.leaving) if state.is_rolling_back else bool(slot.leaving)
+    return must_wait_for_stopping_tasks(state, slot, slot.leaving) if state.is_rolling_back else bool(slot.leaving)
 
 
-def delays_replacement(state: ServiceState, slot: Slot) -> bool:
+def is_replacement_waiting_for_stop(state: ServiceState, slot: Slot) -> bool:
     """Whether the slot's running task cannot be replaced yet, because earlier tasks of the slot are still stopping."""
-    return bool(slot.leaving) and must_wait_for(state, slot, [*slot.leaving, slot.newest])
+    return bool(slot.leaving) and must_wait_for_stopping_tasks(state, slot, [*slot.leaving, slot.newest])
 
 
-def _may_overlap(state: ServiceState, slot: Slot, stopping: Sequence[Task]) -> bool:
+def _may_start_beside_stopping_tasks(state: ServiceState, slot: Slot, stopping: Sequence[Task]) -> bool:
     if current_update_order(state) != UPDATE_ORDER_START_FIRST or _must_run_alone(state):
         return False
     if any(task.stop_first_reason for task in slot.current):
         return False  # no node had room for two, and only a prepared task can take the place of a stopping one
     if any(task.lease or state.node_condition(task) is NodeCondition.DATA_MOVING for task in stopping):
         return False
-    writes_data = any(map(holds_data, shared_mounts(state.whole_spec.container.mounts)))
+    writes_data = any(map(holds_data, shared_mounts(state.spec_with_sidecars.container.mounts)))
     return not (writes_data or state.is_sole_writer or state.why_stop_first(slot.key))
 
 
@@ -57,4 +59,4 @@ def _must_run_alone(state: ServiceState) -> bool:
     """Whether two tasks of a slot must never run at the same time, whatever the update order says."""
     service = state.service
     is_exclusive = is_job(service.spec) or forms_quorum(state.snapshot, service)
-    return is_exclusive or state.runs_once or any(map(must_stop_first, state.sidecars))
+    return is_exclusive or state.never_overlaps_tasks or any(map(must_stop_first, state.sidecars))

@@ -12,7 +12,7 @@ from functools import cached_property
 from swarm.basics.clock import seconds_of
 from swarm.v1.types_pb2 import TASK_STATE_READY, UPDATE_STATE_UPDATING, Service, Task
 
-from orchestrator.core.controllers.disruption import Disruptions, serves
+from orchestrator.core.controllers.disruption import Disruptions, serves_on_live_node
 from orchestrator.core.controllers.service_view import NodeCondition, ServiceView, Slot
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.crashes import crash_loop
@@ -23,15 +23,15 @@ from orchestrator.core.store.states import is_ended, is_healthy, needs_old_addre
 VERDICT_TIMEOUT = 10.0  # seconds after the monitor period for which an update waits for the check of the 5xx rate
 
 
-def gets_verdict(service: Service, task: Task) -> bool:
+def is_error_rate_measurable(service: Service, task: Task) -> bool:
     """Whether the task's 5xx rate can be checked: proxies see its responses, directly or through another service."""
     return bool(service.spec.routes or task.expected.front_id)
 
 
-def awaits_verdict(service: Service, task: Task) -> bool:
+def awaits_error_rate_check(service: Service, task: Task) -> bool:
     """Whether this is a new task of an update whose 5xx rate has yet to be checked."""
     status = service.update_status
-    if not gets_verdict(service, task) or status.state != UPDATE_STATE_UPDATING or task.HasField("verdict"):
+    if not is_error_rate_measurable(service, task) or status.state != UPDATE_STATE_UPDATING or task.HasField("verdict"):
         return False
     return task.revision_id == service.revision_id and seconds_of(task.meta.created_at) >= seconds_of(status.started_at)
 
@@ -41,7 +41,7 @@ def monitor_period_ends_at(service: Service, task: Task) -> float:
 
     That is `VERDICT_TIMEOUT` later while the task's 5xx rate has yet to be checked."""
     end = seconds_of(task.status.recorded_at) + seconds_before_replacing(service)
-    return end + VERDICT_TIMEOUT if awaits_verdict(service, task) else end
+    return end + VERDICT_TIMEOUT if awaits_error_rate_check(service, task) else end
 
 
 @dataclass
@@ -58,13 +58,13 @@ class HandoverLimiter:
     def disruptions(self) -> Disruptions:
         return Disruptions(self.state, self.state.keys, self.state.idle)
 
-    def take(self, old: Task, new: Task) -> bool:
+    def try_hand_over(self, old: Task, new: Task) -> bool:
         """Returns whether `old` may stop now, so that `new` can start. If so, later calls treat the slot as in handover.
 
         With a new spec, as many slots change at the same time as the update allows. With the same spec, for example
         after a drain, one slot has to keep serving. If a later update has superseded `new`, the old task serves until
         that update reaches the slot."""
-        is_dirty = self.state.is_dirty
+        is_dirty = self.state.is_outdated
         is_superseded = is_dirty(new) and (old.revision_id, old.sidecars) != (new.revision_id, new.sidecars)
         if is_superseded and not is_paused(self.state.service):
             return False
@@ -73,19 +73,19 @@ class HandoverLimiter:
             self._settling = [at for slot in self.slots if (at := self._delay_ends_at(slot)) > self.state.now]
         config, slots = active_update_config(self.state.service), len(self.slots) + len(self.state.idle)
         if is_superseded or (is_dirty(old) and not is_dirty(new)):
-            if self.state.watched_until and serves(self.state, old):
-                self.next_at = self.state.watched_until
+            if self.state.crash_watch_ends_at and serves_on_live_node(self.state, old):
+                self.next_at = self.state.crash_watch_ends_at
                 return False
             busy, most = self._between + len(self._settling), parallelism(config, slots)
         else:
             busy, most = self._between, max(1, slots - 1)
-        if serves(self.state, old) and (busy >= most or not self.disruptions.take(old)):
+        if serves_on_live_node(self.state, old) and (busy >= most or not self.disruptions.try_stop_task(old)):
             self.next_at = earliest(self._settling)
             return False
         self._between += 1
         return True
 
-    def waits_for(self, slot: Slot) -> bool:
+    def may_delay_other_slots(self, slot: Slot) -> bool:
         """Whether other slots may have to wait for this one, because its new task or the update's delay is pending."""
         return self._is_in_handover(slot) or (len(slot.tasks) > 1 and self._delay_ends_at(slot) > self.state.now)
 

@@ -25,28 +25,30 @@ def next_planned_time(service: Service, after: float) -> float | None:
 def ran_until(service: Service, planned: float) -> float:
     """The end of the recorded period of past runs that contains `planned`. 0 if the job has not run for that time."""
     single = [(at, at) for run in service.runs if (at := seconds_of(run.planned_at))]  # stored periods may lack them
-    return max((until for since, until in (*_periods(service), *single) if since <= planned <= until), default=0.0)
+    return max(
+        (until for since, until in (*_recorded_periods(service), *single) if since <= planned <= until), default=0.0
+    )
 
 
 def record_run(service: Service, planned: float) -> None:
     """Records in `service` that the job has run for the planned time."""
-    periods = sorted([*_periods(service), (planned, planned)])
+    periods = sorted([*_recorded_periods(service), (planned, planned)])
 
-    def join(place: int) -> None:
+    def merge_with_next_period(place: int) -> None:
         periods[place : place + 2] = [(periods[place][0], periods[place + 1][1])]
 
     for place in reversed(range(len(periods) - 1)):
         if _next_cron_time(service, periods[place][1]) == periods[place + 1][0]:
-            join(place)
+            merge_with_next_period(place)
     if len(periods) > MAX_PERIODS:
-        gaps = [since - until for (_, until), (since, _) in pairwise(periods)]
-        join(gaps.index(min(gaps)))
+        distances = [since - until for (_, until), (since, _) in pairwise(periods)]
+        merge_with_next_period(distances.index(min(distances)))
     del service.schedule_status.ran[:]
     for since, until in periods:
         service.schedule_status.ran.add(since=timestamp(since), until=timestamp(until))
 
 
-def _periods(service: Service) -> list[tuple[float, float]]:
+def _recorded_periods(service: Service) -> list[tuple[float, float]]:
     return [(seconds_of(each.since), seconds_of(each.until)) for each in service.schedule_status.ran]
 
 

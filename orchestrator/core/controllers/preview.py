@@ -27,7 +27,7 @@ def preview(snapshot: Snapshot, service_id: str, now: float) -> Preview:
     revision = snapshot.revisions[service.revision_id]
     view = ServiceView(snapshot, service, revision, now, str, ReplacementBudget())
     slots, mode = view.slots(), mode_of(service)
-    changes, stay, _ = mode.arrange(view, slots)
+    changes, stay, _ = mode.arrange_slots(view, slots)
     if not service.stopped:
         changes += reconcile_canary(view, slots, ()).changes
     stopped = {change.task_id for change in changes if isinstance(change, SetDesiredState)}
@@ -36,9 +36,9 @@ def preview(snapshot: Snapshot, service_id: str, now: float) -> Preview:
     if service.spec.ordered:  # a round takes only the first step
         kept = {slot.key for slot in stay}
         stopped |= {slot.newest.id for slot in slots if slot.current and not slot.is_canary and slot.key not in kept}
-        added = sum(task.canary for task in created) + mode.desired(snapshot, service) - len(stay)
+        added = sum(task.canary for task in created) + mode.desired_task_count(snapshot, service) - len(stay)
     return Preview(
-        replaced=[slot.newest for slot in stay if mode.updates_slots and view.is_dirty(slot.newest)],
+        replaced=[slot.newest for slot in stay if mode.updates_slots and view.is_outdated(slot.newest)],
         removed=[slot.newest for slot in slots if slot.current and slot.newest.id in stopped],
         added=added,
     )

@@ -47,14 +47,14 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.canaries import canary_state
-from orchestrator.core.controllers.dependencies import describe, unmet_dependency
-from orchestrator.core.controllers.disruption import find_lasting_block, is_vacant
+from orchestrator.core.controllers.dependencies import describe_condition, unmet_dependency
+from orchestrator.core.controllers.disruption import find_lasting_block, is_slot_vacant
 from orchestrator.core.controllers.expected_tasks import expected_tasks
 from orchestrator.core.controllers.modes import Mode, mode_of
-from orchestrator.core.controllers.outages import is_lost_for_good
-from orchestrator.core.controllers.overlaps import delays_replacement, delays_update
-from orchestrator.core.controllers.pace import awaits_verdict, monitor_period_ends_at
-from orchestrator.core.controllers.runs import has_timed_out
+from orchestrator.core.controllers.outages import is_job_task_lost_for_good
+from orchestrator.core.controllers.overlaps import is_replacement_waiting_for_stop, is_update_waiting_for_stop
+from orchestrator.core.controllers.pace import awaits_error_rate_check, monitor_period_ends_at
+from orchestrator.core.controllers.runs import has_last_run_timed_out
 from orchestrator.core.controllers.service_view import ServiceState, Slot
 from orchestrator.core.controllers.stall_reason import is_of_earlier_run, stall_reason, why_slot_has_two_tasks
 from orchestrator.core.controllers.updates import update_failure_in_slots
@@ -117,10 +117,10 @@ class TaskCounts:
         canary = self.canary_tasks(service)
         running, healthy = running - len(canary), healthy - sum(map(is_healthy, canary))
         return Counts(
-            desired=0 if service.removing else mode_of(service).desired(self._snapshot, service),
+            desired=0 if service.removing else mode_of(service).desired_task_count(self._snapshot, service),
             running=running - self._lost[service.id, "running"],
             healthy=healthy - self._lost[service.id, "healthy"],
-            completed=mode_of(service).completed(self._snapshot, service),
+            completed=mode_of(service).completed_task_count(self._snapshot, service),
             expected=expected_tasks(self._snapshot, service),
         )
 
@@ -146,7 +146,7 @@ class TaskCounts:
             if not is_wanted(current) or current.status.state == TASK_STATE_RUNNING:
                 continue
             replaced = task is not current and current.consecutive_failures > 0
-            if text := _problem_of(task) if task is current or replaced else "":
+            if text := _problem_of_task(task) if task is current or replaced else "":
                 return _shorten_problem(text)
         return ""
 
@@ -163,7 +163,7 @@ def _newest_first(task: Task) -> int:
     return -task.meta.created_index
 
 
-def _problem_of(task: Task) -> str:
+def _problem_of_task(task: Task) -> str:
     """The task's error, or the reason why it waits for an address or a node."""
     waits = task.status.state in (TASK_STATE_NEW, TASK_STATE_PENDING)
     return task.status.error or (task.status.message if waits else "")
@@ -190,22 +190,24 @@ def measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: flo
     `before` is the service's update status right after the change. `now` is the wall-clock time.
 
     A service without an outcome yet fails if another service of its pod has failed."""
-    progress = _measure(snapshot, service, before, now)
+    progress = _measure_service(snapshot, service, before, now)
     if not progress.outcome and (pod := pod_of(snapshot, service.id)) is not None:
-        others = (_measure(snapshot, each, each.update_status, now) for each in pod.services if each.id != service.id)
+        others = (
+            _measure_service(snapshot, each, each.update_status, now) for each in pod.services if each.id != service.id
+        )
         if (failed := next((each for each in others if each.outcome == OUTCOME_FAILED), None)) is not None:
             progress.outcome, progress.message = OUTCOME_FAILED, failed.message
     return progress
 
 
-def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: float) -> RolloutProgress:
+def _measure_service(snapshot: Snapshot, service: Service, before: UpdateStatus, now: float) -> RolloutProgress:
     progress = RolloutProgress()
     revision = snapshot.revisions.get(service.revision_id)
     if service.removing or revision is None:
         return progress
     state, mode = ServiceState(snapshot, service, revision, now), mode_of(service)
     all_slots = state.slots()
-    slots = mode.awaited(state, all_slots)
+    slots = mode.awaited_slots(state, all_slots)
     if slots is None:
         return RolloutProgress(
             OUTCOME_CONVERGED, f"service {service.spec.name} {_describe_next_run(snapshot, service, now)}"
@@ -218,25 +220,29 @@ def _measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: fl
         slots = [slot for slot in slots if slot.newest.id not in excused]
     for slot in slots:
         _progress_list_for(state, mode, slot, progress).append(slot.newest)
-    desired, expected = mode.desired(snapshot, service), expected_tasks(snapshot, service)
+    desired, expected = mode.desired_task_count(snapshot, service), expected_tasks(snapshot, service)
     if service.stopped:
         progress.pending += [task for slot in all_slots for task in slot.leaving]
-    elif expected > max(0, desired - mode.completed(snapshot, service)):  # the completed tasks are still expected
+    elif expected > max(
+        0, desired - mode.completed_task_count(snapshot, service)
+    ):  # the completed tasks are still expected
         progress.failed += filter(is_ended, progress.arrived)
         progress.arrived = [task for task in progress.arrived if not is_ended(task)]
-    done = 0 if main is None else mode.completed(snapshot, main)  # these pods have no sidecars any more
+    done = 0 if main is None else mode.completed_task_count(snapshot, main)  # these pods have no sidecars any more
     lacks_node = not service.stopped and expected > desired
     if not progress.pending and len(slots) + done + len(progress.vacant) == desired and not lacks_node:
         monitored = (
             [] if is_urgent_rollback(service) or (in_rollback and service.update_status.hurries) else progress.arrived
         )
-        progress.stable_in = max(_monitor_seconds_left(service, monitored, now), (state.watched_until or now) - now)
+        progress.stable_in = max(
+            _monitor_seconds_left(service, monitored, now), (state.crash_watch_ends_at or now) - now
+        )
     if not service.HasField("canary") and service.update_status.alert_watch != before.alert_watch:
         progress.unjudged = alert_watch.why_unjudged(service)
     progress.outcome, progress.message = _outcome_and_message(state, slots, progress, before, now)
     if not progress.outcome and (old := _awaited_stopping_task(state, all_slots, lacks_slots=len(slots) < desired)):
         progress.stopping_task_id = old.id
-        progress.message = progress.message or _describe_wait(snapshot, old, now)
+        progress.message = progress.message or _describe_wait_for_stopping_task(snapshot, old, now)
     return progress
 
 
@@ -257,11 +263,11 @@ def _waits_for_stopping_tasks(state: ServiceState, slot: Slot, lacks_slots: bool
         return state.service.stopped or lacks_slots
     if slot.newest.desired_state == TASK_STATE_READY:
         return True
-    is_due = state.is_dirty(slot.newest) and delays_replacement(state, slot)
-    return state.service.update_status.state in IN_PROGRESS and (is_due or delays_update(state, slot))
+    is_due = state.is_outdated(slot.newest) and is_replacement_waiting_for_stop(state, slot)
+    return state.service.update_status.state in IN_PROGRESS and (is_due or is_update_waiting_for_stop(state, slot))
 
 
-def _describe_wait(snapshot: Snapshot, old: Task, now: float) -> str:
+def _describe_wait_for_stopping_task(snapshot: Snapshot, old: Task, now: float) -> str:
     name, node = task_name(old.service_name, old.slot, old.node_id), snapshot.nodes.name_of(old.node_id)
     return f"waiting until the old task of {name} on {node} has finished its work ({describe_deadline(snapshot, old, now)})"
 
@@ -271,12 +277,14 @@ def _outcome_and_message(
 ) -> tuple[Outcome.ValueType, str]:
     """The outcome of the rollout with its message. While there is no outcome, the message says what the rollout waits for."""
     waits = state.service.waiting and not state.service.stopped
-    outcome, message = _outcome_of_waiting(state) if waits else _outcome(state, progress, before)
+    outcome, message = (
+        _outcome_while_awaiting_dependency(state) if waits else _outcome_of_change(state, progress, before)
+    )
     if outcome != OUTCOME_UNSPECIFIED or message:
         return outcome, message
     if hold := "; ".join(find_lasting_block(state.snapshot, state.service, now) or ()):
         return outcome, hold
-    if state.watched_until:
+    if state.crash_watch_ends_at:
         return outcome, f"the new version {WHY_WATCHED}"
     reason = stall_reason(state.snapshot, state.service, now) or _describe_replacement(state, slots)
     watched = why_watched(state.service) or alert_watch.why_watched(state.snapshot, state.service)
@@ -288,8 +296,8 @@ def _tasks_of_vacant_slots(snapshot: Snapshot, service: Service, now: float, *, 
 
     Empty if that is true of all slots, and for jobs."""
     state = ServiceState(snapshot, service, snapshot.revisions[service.revision_id], now)
-    slots = mode_of(service).awaited(state, state.slots()) or ()
-    found = [slot.newest for slot in slots if is_vacant(state, slot, in_rollback=in_rollback)]
+    slots = mode_of(service).awaited_slots(state, state.slots()) or ()
+    found = [slot.newest for slot in slots if is_slot_vacant(state, slot, in_rollback=in_rollback)]
     return found if len(found) < len(slots) and not is_job(service.spec) else []
 
 
@@ -304,14 +312,14 @@ def measure_canary(snapshot: Snapshot, service: Service, now: float) -> RolloutP
     if state is None or service.removing:
         return RolloutProgress(OUTCOME_FAILED, f"the canary of service {name} was ended by another command")
     mode = mode_of(service)
-    slots = mode.awaited(state, state.slots()) or ()
+    slots = mode.awaited_slots(state, state.slots()) or ()
     for slot in slots:
         _progress_list_for(state, mode, slot, progress).append(slot.newest)
-    if not progress.pending and len(slots) == mode.desired(snapshot, state.service):
+    if not progress.pending and len(slots) == mode.desired_task_count(snapshot, state.service):
         left = (
             monitor_period_ends_at(state.service, task) - now
             for task in progress.arrived
-            if awaits_verdict(state.service, task)
+            if awaits_error_rate_check(state.service, task)
         )
         progress.stable_in = _monitor_seconds_left(service, progress.arrived, now) or min(1.0, max([0.0, *left]))
     if (
@@ -346,7 +354,7 @@ def _describe_replacement(state: ServiceState, slots: Sequence[Slot]) -> str:
 
 def _describe_missing_node(state: ServiceState) -> str:
     mode = mode_of(state.service)
-    is_empty = mode.follows_nodes and not mode.desired(state.snapshot, state.service)
+    is_empty = mode.follows_nodes and not mode.desired_task_count(state.snapshot, state.service)
     return "it has no task, because no node can run it" if is_empty else ""
 
 
@@ -361,15 +369,15 @@ def _describe_next_run(snapshot: Snapshot, service: Service, now: float) -> str:
 def _progress_list_for(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProgress) -> list[Task]:
     """The list of `progress` to which the slot's newest task belongs: `arrived`, `pending` or `failed`."""
     newest = slot.newest
-    if is_paused(state.service) and any(map(mode.has_arrived, slot.current)):
+    if is_paused(state.service) and any(map(mode.has_reached_goal, slot.current)):
         return progress.arrived  # a paused update does not replace the task
-    if slot.older or state.is_dirty(newest):
+    if slot.older or state.is_outdated(newest):
         return progress.pending
-    if mode.has_arrived(newest):
+    if mode.has_reached_goal(newest):
         return progress.arrived
-    if is_lost_for_good(state, slot):
+    if is_job_task_lost_for_good(state, slot):
         return progress.failed
-    if not exited_by_itself(newest) or restart_at(newest, slot.tasks, state.policy_of(newest)) is not None:
+    if not exited_by_itself(newest) or restart_at(newest, slot.tasks, state.restart_policy_of(newest)) is not None:
         return progress.pending
     return progress.arrived if newest.status.state == TASK_STATE_COMPLETE else progress.failed
 
@@ -381,7 +389,9 @@ def _monitor_seconds_left(service: Service, tasks: Sequence[Task], now: float) -
     return max((min(period, max(0.0, period - age)) for age in ages), default=0.0)
 
 
-def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatus) -> tuple[Outcome.ValueType, str]:
+def _outcome_of_change(
+    state: ServiceState, progress: RolloutProgress, before: UpdateStatus
+) -> tuple[Outcome.ValueType, str]:
     service = state.service
     name, status = service.spec.name, service.update_status
     was_rolling_back = before.state in (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_PAUSED)
@@ -412,7 +422,7 @@ def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatu
     return OUTCOME_CONVERGED, f"service {name} {verb}" + (f": {remark}" if remark else "")
 
 
-def _outcome_of_waiting(state: ServiceState) -> tuple[Outcome.ValueType, str]:
+def _outcome_while_awaiting_dependency(state: ServiceState) -> tuple[Outcome.ValueType, str]:
     """The outcome and message for a service that waits for a dependency. The service fails if the dependency has
     failed."""
     missing = unmet_dependency(state.snapshot, state.service, state.now)
@@ -420,9 +430,9 @@ def _outcome_of_waiting(state: ServiceState) -> tuple[Outcome.ValueType, str]:
     if missing is None or other is None:
         return OUTCOME_UNSPECIFIED, ""
     was_requested = other.update_status.state == UPDATE_STATE_ROLLBACK_COMPLETED and not was_rolled_back(other)
-    found = _measure(state.snapshot, other, other.update_status if was_requested else UpdateStatus(), state.now)
+    found = _measure_service(state.snapshot, other, other.update_status if was_requested else UpdateStatus(), state.now)
     if found.outcome in (OUTCOME_UNSPECIFIED, OUTCOME_CONVERGED):
-        return OUTCOME_UNSPECIFIED, f"waiting until service {describe(missing)}"
+        return OUTCOME_UNSPECIFIED, f"waiting until service {describe_condition(missing)}"
     return OUTCOME_FAILED, f"service {state.service.spec.name} waits because {found.message}"
 
 
@@ -462,12 +472,13 @@ def _format_task_count(count: int) -> str:
 
 def _failure_reason(state: ServiceState, progress: RolloutProgress) -> str:
     """Why the change has failed. Empty if it may still succeed."""
-    if has_timed_out(state) and not state.service.stopped:
+    if has_last_run_timed_out(state) and not state.service.stopped:
         return "its run exceeded the job's timeout and was stopped"
     pending = [
         task
         for task in progress.pending
         if not is_of_earlier_run(state.service, task)
-        if not state.is_dirty(task) or (is_paused(state.service) and is_ended(task))  # otherwise the update replaces it
+        if not state.is_outdated(task)
+        or (is_paused(state.service) and is_ended(task))  # otherwise the update replaces it
     ]
     return start_failure(state.snapshot, state.service, pending, [] if progress.pending else progress.failed)

@@ -73,7 +73,7 @@ def reap_versions(snapshot: Snapshot) -> list[Change]:
     return [Remove(kind, id_) for kind, id_ in sorted(old, key=lambda key: key[1]) if (kind, id_) not in named]
 
 
-def may_forget(snapshot: Snapshot, task: Task) -> bool:
+def may_remove_task(snapshot: Snapshot, task: Task) -> bool:
     """Whether the task may be removed from the store, because it certainly runs on no node of the swarm.
 
     A task on a removed node must stay while it may still hold a lease."""
@@ -83,8 +83,8 @@ def may_forget(snapshot: Snapshot, task: Task) -> bool:
 
 def _removable_tasks(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...], *, is_idle: bool) -> list[Task]:
     """The tasks of one slot that may be removed from the store."""
-    finished = [task for task in tasks if not is_wanted(task) and may_forget(snapshot, task)]
-    if not _has_slot(service, tasks, is_idle=is_idle):
+    finished = [task for task in tasks if not is_wanted(task) and may_remove_task(snapshot, task)]
+    if not _service_has_slot(service, tasks, is_idle=is_idle):
         return finished
     # Tasks of removed nodes hold their addresses until they leave the store, so remove all of them.
     unconfirmed = [task for task in finished if not is_confirmed_stopped(task)]
@@ -93,7 +93,7 @@ def _removable_tasks(snapshot: Snapshot, service: Service, tasks: tuple[Task, ..
     return unconfirmed + unplaced + _tasks_beyond_history_limit(snapshot, service, tasks, history)
 
 
-def _has_slot(service: Service, tasks: Sequence[Task], *, is_idle: bool) -> bool:
+def _service_has_slot(service: Service, tasks: Sequence[Task], *, is_idle: bool) -> bool:
     """Whether the service still has the slot of these tasks."""
     if any(map(is_wanted, tasks)) or any(run.number == tasks[0].run for run in service.runs):
         return True
@@ -110,19 +110,19 @@ def _tasks_beyond_history_limit(
     oldest = history[: max(0, len(history) - keep)]
     if not oldest:
         return []
-    needed = [_last_matching(history, has_run)]
+    needed = [_last_matching_task(history, has_run)]
     if may_keep_data(snapshot, service):
         needed += (
-            _last_matching(tasks, lambda task: was_ready(task, service.spec)),
-            _last_matching(history, may_have_written),
-            _last_matching(history, lambda task: may_have_written(task) and not task.status.has_only_added),
-            _last_matching(tasks, lambda task: task.upgrade.HasField("snapshot_at")),
+            _last_matching_task(tasks, lambda task: was_ready(task, service.spec)),
+            _last_matching_task(history, may_have_written),
+            _last_matching_task(history, lambda task: may_have_written(task) and not task.status.has_only_added),
+            _last_matching_task(tasks, lambda task: task.upgrade.HasField("snapshot_at")),
         )
     needed_ids = {task.id for task in needed if task is not None}
     return [task for task in oldest if task.id not in needed_ids]
 
 
-def _last_matching(tasks: Sequence[Task], fits: Callable[[Task], bool]) -> Task | None:
+def _last_matching_task(tasks: Sequence[Task], fits: Callable[[Task], bool]) -> Task | None:
     return next(filter(fits, reversed(tasks)), None)
 
 
@@ -135,12 +135,12 @@ def _ids_of_tasks_locating_data(snapshot: Snapshot, service: Service, task: Task
     holders = {
         each.holder.id
         for each in anonymous.inherited_by_task(snapshot, task)
-        if _is_volume_holder_needed(snapshot, each)
+        if _is_needed_to_locate_volume(snapshot, each)
     }
     return holders | {each.task_id for each in found if not each.hostname}
 
 
-def _is_volume_holder_needed(snapshot: Snapshot, inherited: anonymous.InheritedVolume) -> bool:
+def _is_needed_to_locate_volume(snapshot: Snapshot, inherited: anonymous.InheritedVolume) -> bool:
     """Whether an old task must stay in the store, because its status is the record of an anonymous volume.
 
     It stays while its node is in the swarm. If the volume has moved to another node, the task stays even longer,
@@ -165,23 +165,23 @@ def history_limit(snapshot: Snapshot) -> int:
 def _remove_service(
     snapshot: Snapshot, service_id: str, service: Service | None, tasks: Iterable[Task]
 ) -> list[Change]:
-    def stays(task: Task) -> bool:
-        return not may_forget(snapshot, task) and (task.desired_state >= TASK_STATE_REMOVE or bool(task.node_id))
+    def must_stay_in_store(task: Task) -> bool:
+        return not may_remove_task(snapshot, task) and (task.desired_state >= TASK_STATE_REMOVE or bool(task.node_id))
 
-    def holds_up(task: Task) -> bool:
+    def delays_service_removal(task: Task) -> bool:
         node = snapshot.nodes.get(task.node_id)
-        return stays(task) and (node is None or node.status.state != NODE_STATE_DOWN)
+        return must_stay_in_store(task) and (node is None or node.status.state != NODE_STATE_DOWN)
 
     changes: list[Change] = []
     for task in sorted(tasks, key=lambda task: (task.node_id, task.id)):  # by node, so that each gets one message
-        if not stays(task):
+        if not must_stay_in_store(task):
             changes.append(Remove(kinds.TASK, task.id))
         elif task.desired_state < TASK_STATE_REMOVE:
             changes.append(SetDesiredState(task.id, TASK_STATE_REMOVE))
-    if not any(map(stays, snapshot.tasks.of_service(service_id))):
+    if not any(map(must_stay_in_store, snapshot.tasks.of_service(service_id))):
         changes += [Remove(kinds.REVISION, revision.id) for revision in snapshot.revisions.of_service(service_id)]
         if service_id in snapshot.table(kinds.SERVICE_LOGINS):
             changes.append(Remove(kinds.SERVICE_LOGINS, service_id))
-    if service is not None and not any(map(holds_up, snapshot.tasks.of_service(service_id))):
+    if service is not None and not any(map(delays_service_removal, snapshot.tasks.of_service(service_id))):
         changes.append(Remove(kinds.SERVICE, service_id))
     return changes

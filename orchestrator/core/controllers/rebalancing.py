@@ -32,7 +32,7 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.controllers.disruption import serves
+from orchestrator.core.controllers.disruption import has_serving_task
 from orchestrator.core.controllers.majority import blocking_members, health_of_members
 from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.controllers.separation import plan_separations
@@ -76,35 +76,37 @@ def plan_moves(
     `now` is the wall-clock time. `with_volumes` has the ids of the services whose slots may also move with their
     volumes, so that they do not share a node or zone."""
     services = list(services)
-    tallies = _settled_tallies(snapshot)
+    tallies = _node_loads_after_replacements(snapshot)
     plan = MovePlan()
     movable = [
         found for service in services if (found := _MovableService.of(snapshot, service, tallies, now)) is not None
     ]
     plan.under_way = any(found.under_way for found in movable)
     for own in (True, False):  # first spread each service, which often spreads the total load too
-        while _plan_round(movable, plan, own=own):
+        while _plan_one_move_per_service(movable, plan, own=own):
             pass
     waiting = {move.task.service_id for move in plan.later} - {move.task.service_id for move in plan.begin}
-    plan.holds = [found.hold(snapshot) for found in movable if found.missing and found.service.id in waiting]
-    for group in _groups_to_separate(snapshot, services, with_volumes):
-        _plan_separation(snapshot, group, with_volumes, plan, now)
+    plan.holds = [
+        found.describe_blocked_moves(snapshot) for found in movable if found.missing and found.service.id in waiting
+    ]
+    for group in _quorums_to_spread(snapshot, services, with_volumes):
+        _plan_quorum_spread(snapshot, group, with_volumes, plan, now)
     return plan
 
 
 def plan_moves_away(snapshot: Snapshot, tasks: Sequence[Task], now: float) -> list[Move]:
     """Plans a move to the best other node for each of these tasks that may move, even if the load gets less even."""
-    tallies, moves = _settled_tallies(snapshot) if tasks else {}, []
+    tallies, moves = _node_loads_after_replacements(snapshot) if tasks else {}, []
     for service in filter(None, map(snapshot.services.get, sorted({task.service_id for task in tasks}))):
         movable = _MovableService.of(snapshot, service, tallies, now)
         for task in tasks:
-            if movable is not None and (move := movable.away(task)) is not None:
-                movable.apply(move)
+            if movable is not None and (move := movable.best_move_for_task(task)) is not None:
+                movable.count_move(move)
                 moves.append(move)
     return moves
 
 
-def _settled_tallies(snapshot: Snapshot) -> dict[str, NodeTally]:
+def _node_loads_after_replacements(snapshot: Snapshot) -> dict[str, NodeTally]:
     """What each node will run when the current replacements have finished, by node id.
 
     Of several live tasks in a slot, only the newest is counted."""
@@ -117,19 +119,19 @@ def _settled_tallies(snapshot: Snapshot) -> dict[str, NodeTally]:
     return tallies
 
 
-def _plan_round(movable: Iterable[_MovableService], plan: MovePlan, *, own: bool) -> bool:
+def _plan_one_move_per_service(movable: Iterable[_MovableService], plan: MovePlan, *, own: bool) -> bool:
     """Adds the best move of each service to the plan. Returns whether there was any."""
     moved = False
     for found in movable:
-        if (move := found.best(own=own)) is not None:
-            found.apply(move)
+        if (move := found.best_move(own=own)) is not None:
+            found.count_move(move)
             (plan.begin if found.room > 0 else plan.later).append(move)
             found.room -= 1
             moved = True
     return moved
 
 
-def _groups_to_separate(
+def _quorums_to_spread(
     snapshot: Snapshot, services: Iterable[Service], with_volumes: Collection[str]
 ) -> Iterable[list[Service]]:
     """The services whose tasks may move so that a quorum's members do not share a node or zone, grouped by quorum.
@@ -152,7 +154,7 @@ def _has_no_pending_change(service: Service) -> bool:
     return not (service.removing or service.waiting) and service.update_status.state in _IDLE
 
 
-def _plan_separation(
+def _plan_quorum_spread(
     snapshot: Snapshot, group: Sequence[Service], with_volumes: Collection[str], plan: MovePlan, now: float
 ) -> None:
     """Adds the moves to `plan` that put the members of one quorum on different nodes and in different zones."""
@@ -205,20 +207,20 @@ class _MovableService:
         ):
             return None
         state = ServiceState(snapshot, service, revision, now)
-        spec = state.whole_spec
+        spec = state.spec_with_sidecars
         mounts_data = any(mount_holds_data(snapshot, each) for each in spec.container.mounts)
-        if mounts_data or state.written_path or partner_of(spec):
+        if mounts_data or state.anonymous_data_path or partner_of(spec):
             return None
         slots = [slot for slot in state.slots() if slot.current]
-        if any(state.is_dirty(slot.newest) for slot in slots):
+        if any(state.is_outdated(slot.newest) for slot in slots):
             return None
         demand = full_demand(snapshot, service.id, spec)
         failed = _recent_failures_by_node(snapshot, service, now)
         by_node: dict[str, list[Task]] = {}
         for slot in slots:
-            if _may_move(state, slot):
+            if _may_slot_move(state, slot):
                 by_node.setdefault(slot.newest.node_id, []).append(slot.newest)
-        unsettled = sum(not _may_move(state, slot) for slot in slots)
+        unsettled = sum(not _may_slot_move(state, slot) for slot in slots)
         return cls(
             service,
             demand,
@@ -232,32 +234,32 @@ class _MovableService:
             by_node,
             sum(bool(slot.older) for slot in slots),
             parallelism(service.spec.update, len(slots)) - unsettled,
-            [slot.newest for slot in slots if not any(serves(state, task) for task in slot.current)],
+            [slot.newest for slot in slots if not has_serving_task(state, slot)],
         )
 
-    def hold(self, snapshot: Snapshot) -> str:
+    def describe_blocked_moves(self, snapshot: Snapshot) -> str:
         """Tells the user which task that does not serve blocks the service's moves, and what to do."""
         name = self.service.spec.name
         command = parallelism_advice(snapshot, self.service, len(self.missing) + 1)
         return f"no task of {name} moves while {name_of_task(self.missing[0])} does not serve; repair it, or: {command}"
 
-    def best(self, *, own: bool) -> Move | None:
+    def best_move(self, *, own: bool) -> Move | None:
         """The move that improves the balance most, or None. With `own`, a move must spread this service's own tasks."""
         branches = self._tasks_per_branch()
         even = (0,) * (len(self.preferences) + 2)
         found: tuple[tuple[int, ...], str, str] | None = None
         for source, tasks in self.tasks.items():
             for target in self.targets:
-                if not tasks or target.node.id == source or self._prefers_to_avoid(target):
+                if not tasks or target.node.id == source or self._should_avoid_node(target):
                     continue
-                change = self._change(branches, self.tallies[source], target)
+                change = self._change_of_balance(branches, self.tallies[source], target)
                 helps = change[:-1] < even[:-1] if own else change < even
                 better = helps and (found is None or (change, source, target.node.id) < found)
                 if better and self.demand.dynamic_refusal(target, tasks[-1], Refusals()) is None:
                     found = change, source, target.node.id
         return None if found is None else Move(self.tasks[found[1]][-1], found[2])
 
-    def away(self, task: Task) -> Move | None:
+    def best_move_for_task(self, task: Task) -> Move | None:
         """The move of this task that harms the balance least. None if it cannot move, or belongs to another service."""
         if task not in self.tasks.get(task.node_id, ()):
             return None
@@ -265,14 +267,16 @@ class _MovableService:
         others = (each for each in self.targets if each is not source)
         able = (each for each in others if self.demand.dynamic_refusal(each, task, Refusals()) is None)
         best = min(
-            able, key=lambda each: (self._prefers_to_avoid(each), self._change(branches, source, each)), default=None
+            able,
+            key=lambda each: (self._should_avoid_node(each), self._change_of_balance(branches, source, each)),
+            default=None,
         )
         return None if best is None else Move(task, best.node.id)
 
-    def _prefers_to_avoid(self, target: NodeTally) -> bool:
+    def _should_avoid_node(self, target: NodeTally) -> bool:
         return bool(target.conflicts(self.service.spec.name, self.demand.avoid, preferred=True))
 
-    def apply(self, move: Move) -> None:
+    def count_move(self, move: Move) -> None:
         """Updates the counts of both nodes as if the move had happened."""
         self.tasks[move.task.node_id].remove(move.task)
         _subtract_task(self.tallies, move.task)
@@ -283,20 +287,22 @@ class _MovableService:
         counts: Counter[BranchKey] = Counter()
         if self.preferences:
             for found in self.tallies.values():
-                for branch in self._path(found.node):
+                for branch in self._branches_of_node(found.node):
                     counts[branch] += found.by_service.get(self.service.id, 0)
         return counts
 
-    def _path(self, node: Node) -> list[BranchKey]:
+    def _branches_of_node(self, node: Node) -> list[BranchKey]:
         return branches_of(node, self.preferences)
 
-    def _change(self, branches: Counter[BranchKey], source: NodeTally, target: NodeTally) -> tuple[int, ...]:
+    def _change_of_balance(self, branches: Counter[BranchKey], source: NodeTally, target: NodeTally) -> tuple[int, ...]:
         """How a move from `source` to `target` would change the balance, with one number for each level of the load.
 
         Each number is half the change of the sum of the squared loads. Negative values mean a more even load."""
         change = [
             0 if left == entered else branches[entered] + 1 - branches[left]
-            for left, entered in zip(self._path(source.node), self._path(target.node), strict=True)
+            for left, entered in zip(
+                self._branches_of_node(source.node), self._branches_of_node(target.node), strict=True
+            )
         ]
         id_ = self.service.id
         change.append(target.by_service.get(id_, 0) + 1 - source.by_service.get(id_, 0))
@@ -304,7 +310,7 @@ class _MovableService:
         return tuple(change)
 
 
-def _may_move(state: ServiceState, slot: Slot) -> bool:
+def _may_slot_move(state: ServiceState, slot: Slot) -> bool:
     newest = slot.newest
     if slot.older or slot.leaving or not newest.node_id or not is_healthy(newest):
         return False

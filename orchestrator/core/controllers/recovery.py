@@ -21,7 +21,7 @@ RECOVERY_PERIOD = 30.0  # seconds
 SHORT_RECOVERY_PERIOD = 6.0  # seconds after the restart of a service without a port; callers may use its socket file
 
 
-def recovered_at(snapshot: Snapshot, services: Sequence[Service], watched_since: float) -> float:
+def stack_recovered_at(snapshot: Snapshot, services: Sequence[Service], watched_since: float) -> float:
     """The wall-clock time at which these services have recovered from a lost host or a planned restart.
 
     Only errors after that time may fail an update. The time is infinite while a restarted service has no task yet. A
@@ -36,7 +36,7 @@ def recovered_at(snapshot: Snapshot, services: Sequence[Service], watched_since:
 def recovered_from_restarts_at(snapshot: Snapshot, services: Iterable[Service], watched_since: float) -> float:
     """The wall-clock time at which callers have recovered from restarts that left a service without a serving task.
 
-    Unlike `recovered_at`, this ignores hosts that were lost or have returned."""
+    Unlike `stack_recovered_at`, this ignores hosts that were lost or have returned."""
     return max((_recovered_from_downtime_at(snapshot, service, watched_since) for service in services), default=0.0)
 
 
@@ -63,8 +63,8 @@ def _recovered_from_downtime_at(snapshot: Snapshot, service: Service, watched_si
     if last is None or has_crashed(last) or last.status.state == TASK_STATE_COMPLETE:
         return 0.0
     back_at = min((seconds_of(task.status.recorded_at) for task in ran if left[task.id] == inf), default=inf)
-    has_gap = watched_since - RECOVERY_PERIOD <= left[last.id] <= back_at
-    return back_at + (RECOVERY_PERIOD if has_clients else SHORT_RECOVERY_PERIOD) if has_gap else 0.0
+    had_downtime = watched_since - RECOVERY_PERIOD <= left[last.id] <= back_at
+    return back_at + (RECOVERY_PERIOD if has_clients else SHORT_RECOVERY_PERIOD) if had_downtime else 0.0
 
 
 def _stopped_serving_at(snapshot: Snapshot, task: Task, has_clients: bool) -> float:

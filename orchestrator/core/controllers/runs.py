@@ -91,14 +91,14 @@ def is_run_requested(state: ServiceState) -> bool:
     if is_scheduled(state.service):
         ran = state.snapshot.revisions.get(last.revision_id) if last is not None else None
         return state.service.spec.task.force_update != (ran.spec.task.force_update if ran is not None else 0)
-    return last is None or state.spec_is_old(last.revision_id)
+    return last is None or state.is_revision_outdated(last.revision_id)
 
 
 def skip_run(snapshot: Snapshot, service: Service, now: float) -> None:
     """Records a skipped run in `service`, so that the job does not run for its current spec. Its active runs stop.
 
     Does nothing if the job has a schedule, or if its last run had this spec."""
-    ran = _last_revision(snapshot, service)
+    ran = _revision_of_last_run(snapshot, service)
     if not is_scheduled(service) and (ran is None or ran.spec.task != service.spec.task):
         _start_run(now, service, None, replaces=True)
         service.runs[-1].skipped = True
@@ -109,7 +109,7 @@ def is_skipped(snapshot: Snapshot, service: Service) -> bool:
     """Whether the job's last run was skipped, and its spec has not changed since.
 
     A new version of a secret is no such change, because it starts no run."""
-    ran = _last_revision(snapshot, service)
+    ran = _revision_of_last_run(snapshot, service)
     return (
         ran is not None
         and service.runs[-1].skipped
@@ -117,7 +117,7 @@ def is_skipped(snapshot: Snapshot, service: Service) -> bool:
     )
 
 
-def _last_revision(snapshot: Snapshot, service: Service) -> ServiceRevision | None:
+def _revision_of_last_run(snapshot: Snapshot, service: Service) -> ServiceRevision | None:
     return snapshot.revisions.get(service.runs[-1].revision_id) if service.runs else None
 
 
@@ -133,7 +133,7 @@ def advance_runs(state: ServiceState, ended: Mapping[int, bool], keep: int) -> R
                 run.started_at.CopyFrom(timestamp(state.now))  # further replicas or nodes get the whole time
             run.ClearField("ended_at")
             run.ClearField("failed")
-            if (deadline := _deadline(service, run)) is not None and deadline <= state.now:
+            if (deadline := _run_deadline(service, run)) is not None and deadline <= state.now:
                 run.timed_out = True
             continue
         run.failed = not ended[run.number]
@@ -149,15 +149,15 @@ def advance_runs(state: ServiceState, ended: Mapping[int, bool], keep: int) -> R
     over = [run for run in service.runs if run.HasField("ended_at") and run.number != service.runs[-1].number]
     for run in over[: max(0, len(over) + 1 - keep)]:
         service.runs.remove(run)
-    return Runs(service, earliest([wake_at, *(_deadline(service, run) for run in service.runs)]))
+    return Runs(service, earliest([wake_at, *(_run_deadline(service, run) for run in service.runs)]))
 
 
-def _deadline(service: Service, run: JobRun) -> float | None:
+def _run_deadline(service: Service, run: JobRun) -> float | None:
     timeout = seconds_of(service.spec.job_timeout)
     return seconds_of(run.started_at) + timeout if timeout and not (run.timed_out or run.HasField("ended_at")) else None
 
 
-def has_timed_out(state: ServiceState) -> bool:
+def has_last_run_timed_out(state: ServiceState) -> bool:
     """Whether the job's last run failed by exceeding its timeout, and no new run is requested."""
     last = last_run(state.service)
     return last is not None and last.timed_out and last.failed and not is_run_requested(state)

@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, Task
 
 from orchestrator.core.queries.pods import pod_revision_of, sidecars_of
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused
-from orchestrator.core.scheduler.avoidance import would_fit_without
+from orchestrator.core.scheduler.avoidance import would_fit_without_revision
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_ended, is_serving, is_unplaceable, is_wanted
 from orchestrator.stacks.states import has_outcome
@@ -90,7 +90,7 @@ def make_room(snapshot: Snapshot, service: Service) -> list[Change]:
 
     Drops the replicas that fit no node, because the release would wait for them. Otherwise drops one replica if a
     waiting task needs its reservation."""
-    if not _has_grown(service) or not (released := services_in_same_rollout(snapshot, service)):
+    if not _is_above_minimum_replicas(service) or not (released := services_in_same_rollout(snapshot, service)):
         return []
     tasks = [each for each in snapshot.tasks.of_service(service.id) if not each.canary and not is_ended(each)]
     wanted, changed = list(filter(is_wanted, tasks)), copy_of(service)
@@ -100,25 +100,28 @@ def make_room(snapshot: Snapshot, service: Service) -> list[Change]:
         changed.scaling.replicas = max(placed, default=0) if drops_highest else len(placed)
         changed.scaling.reason = "the other replicas fit no node, and an update would wait for them"
     elif all(task.slot in placed for task in tasks) and any(
-        _is_in_the_way(snapshot, wanted, each) for each in released
+        _do_tasks_block_placement(snapshot, wanted, each) for each in released
     ):
         changed.scaling.replicas = current_replicas(service) - 1
         changed.scaling.reason = "an update needs the reservation of a replica"
     return [Update(changed)] if current_replicas(changed) < current_replicas(service) else []
 
 
-def _has_grown(service: Service) -> bool:
+def _is_above_minimum_replicas(service: Service) -> bool:
     return current_replicas(service) > service.spec.mode.replicated.replicas
 
 
-def _is_in_the_way(snapshot: Snapshot, tasks: Sequence[Task], other: Service) -> bool:
+def _do_tasks_block_placement(snapshot: Snapshot, tasks: Sequence[Task], other: Service) -> bool:
     """Whether a task of the service `other` fits no node only because of the resources that `tasks` hold."""
     places = {(task.node_id, task.revision_id) for task in tasks if task.node_id in snapshot.nodes}
     for task in snapshot.tasks.of_service(other.id):
-        if not (is_wanted(task) and is_unplaceable(task)) or (task.opens_slot and _has_grown(other)):
+        if not (is_wanted(task) and is_unplaceable(task)) or (task.opens_slot and _is_above_minimum_replicas(other)):
             continue
         spec = (pod_revision_of(snapshot, task) or other).spec.task
-        if any(would_fit_without(snapshot, task, spec, snapshot.nodes[node], revision) for node, revision in places):
+        if any(
+            would_fit_without_revision(snapshot, task, spec, snapshot.nodes[node], revision)
+            for node, revision in places
+        ):
             return True
     return False
 

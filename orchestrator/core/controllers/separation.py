@@ -19,8 +19,8 @@ from orchestrator.core.controllers.modes import mode_of
 from orchestrator.core.queries.node_filters import Refusals, full_demand
 from orchestrator.core.queries.quorums import QuorumMember
 from orchestrator.core.queries.tallies import tally_node
-from orchestrator.core.scheduler.members import MemberCounts, destination_of
-from orchestrator.core.scheduler.spread import avoided_nodes
+from orchestrator.core.scheduler.members import QuorumMemberCounts, destination_of
+from orchestrator.core.scheduler.spread import nodes_with_repeated_failures
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.companions import linked_services
 from orchestrator.core.volumes.copies import can_receive
@@ -29,7 +29,7 @@ from orchestrator.core.volumes.slot_data import placeholder_task
 from orchestrator.core.volumes.slots import local_volumes
 
 
-class Separation(NamedTuple):
+class QuorumMemberMove(NamedTuple):
     member: QuorumMember
     task: Task
     node_id: str  # the new node
@@ -38,22 +38,26 @@ class Separation(NamedTuple):
 
 def plan_separations(
     snapshot: Snapshot, members: Sequence[QuorumMember], movable: Sequence[QuorumMember], now: float
-) -> Iterator[Separation]:
+) -> Iterator[QuorumMemberMove]:
     """Yields the moves that spread the members of a quorum over nodes and zones, in the order in which to make them.
 
     Each of the `movable` members moves at most once. `now` is the wall-clock time."""
     places = {each.id: destination_of(snapshot, each) for each in members}
     peers = {each.service.id for each in members}
-    left = [each for each in movable if each.node_id == places[each.id] and _can_move(snapshot, each, peers)]
+    left = [each for each in movable if each.node_id == places[each.id] and _can_member_move(snapshot, each, peers)]
     while True:
         options = []
         for number, member in enumerate(left):
-            crowds = MemberCounts(snapshot, places, [member.id])
-            here = crowds.at(snapshot.nodes[member.node_id])
-            failing = avoided_nodes(snapshot, snapshot.revisions[member.service.revision_id], now)
+            crowds = QuorumMemberCounts(snapshot, places, [member.id])
+            here = crowds.on_node_and_in_zone(snapshot.nodes[member.node_id])
+            failing = nodes_with_repeated_failures(snapshot, snapshot.revisions[member.service.revision_id], now)
             for node in snapshot.nodes:
-                if crowds.at(node) < here and node.id not in failing and _fits(snapshot, member, node):
-                    gain = tuple(new - old for new, old in zip(crowds.at(node), here, strict=True))
+                if (
+                    crowds.on_node_and_in_zone(node) < here
+                    and node.id not in failing
+                    and _member_fits_node(snapshot, member, node)
+                ):
+                    gain = tuple(new - old for new, old in zip(crowds.on_node_and_in_zone(node), here, strict=True))
                     options.append((gain, tally_node(snapshot, node).tasks, node.id, -number))
         if not options:
             return
@@ -61,18 +65,18 @@ def plan_separations(
         member = left.pop(-number)
         places[member.id] = node_id
         assert member.serving is not None
-        yield Separation(member, member.serving, node_id, bool(_volumes(snapshot, member)))
+        yield QuorumMemberMove(member, member.serving, node_id, bool(_local_volume_names(snapshot, member)))
 
 
-def _volumes(snapshot: Snapshot, member: QuorumMember) -> list[str]:
+def _local_volume_names(snapshot: Snapshot, member: QuorumMember) -> list[str]:
     return list(local_volumes(snapshot, member.service.spec.task, with_fresh=False))
 
 
-def _can_move(snapshot: Snapshot, member: QuorumMember, peers: set[str]) -> bool:
+def _can_member_move(snapshot: Snapshot, member: QuorumMember, peers: set[str]) -> bool:
     """Whether a quorum's member can move to another node.
 
     It cannot if it has data in directories of the host, or if other members share its volumes and would have to follow."""
-    service, volumes = member.service, _volumes(snapshot, member)
+    service, volumes = member.service, _local_volume_names(snapshot, member)
     if not member.is_healthy or not mode_of(service).may_move or partner_of(service.spec.task):
         return False
     if any(directories_of(snapshot, placeholder_task(service, member.slot))):
@@ -83,7 +87,7 @@ def _can_move(snapshot: Snapshot, member: QuorumMember, peers: set[str]) -> bool
     return not is_shared and len(peers.intersection(each.id for each in linked_services(snapshot, service))) <= 1
 
 
-def _fits(snapshot: Snapshot, member: QuorumMember, node: Node) -> bool:
+def _member_fits_node(snapshot: Snapshot, member: QuorumMember, node: Node) -> bool:
     demand, task = full_demand(snapshot, member.service.id, member.service.spec.task), member.serving or Task()
     if not can_receive(node) or demand.static_refusal(node, Refusals()):
         return False

@@ -37,7 +37,7 @@ from swarm.v1.types_pb2 import (
     UpdateOrder,
 )
 
-from orchestrator.core.controllers.expectations import Expectations
+from orchestrator.core.controllers.expectations import ReadinessPlanner
 from orchestrator.core.controllers.losses import ReplacementBudget
 from orchestrator.core.queries.node_filters import full_demand
 from orchestrator.core.queries.pods import (
@@ -110,7 +110,7 @@ class ServiceState:
     now: float  # wall clock
     is_canary: bool = field(default=False, kw_only=True)  # see `canaries.canary_state`
     stopping: set[SlotKey] = field(default_factory=set, init=False)  # the members of a quorum that this round stops
-    _dirty: dict[str, bool] = field(default_factory=dict, init=False)
+    _outdated: dict[str, bool] = field(default_factory=dict, init=False)
     _constrained: dict[str, bool] = field(default_factory=dict, init=False)
     _conditions: dict[tuple[str, int], NodeCondition] = field(default_factory=dict, init=False)
 
@@ -123,11 +123,11 @@ class ServiceState:
         return sole_writers.is_sole_writer(self.snapshot, self.service)
 
     @cached_property
-    def runs_once(self) -> bool:
+    def never_overlaps_tasks(self) -> bool:
         return sole_writers.never_overlaps_tasks(self.snapshot, self.service)
 
     @cached_property
-    def watched_until(self) -> float | None:
+    def crash_watch_ends_at(self) -> float | None:
         """The wall-clock time until which an update waits to see whether its first new task crashes, or None.
 
         This applies to tasks with neither a port nor a health check."""
@@ -144,7 +144,7 @@ class ServiceState:
         return any(each.update_status.state == UPDATE_STATE_ROLLBACK_STARTED for each in (self.service, *self.sidecars))
 
     @cached_property
-    def whole_spec(self) -> TaskSpec:
+    def spec_with_sidecars(self) -> TaskSpec:
         """The task spec, with the volumes and constraints of the sidecars."""
         return merged_pod_revision(
             self.revision, (self.snapshot.revisions[each.revision_id] for each in self.sidecars)
@@ -152,7 +152,7 @@ class ServiceState:
 
     @cached_property
     def constraints(self) -> Sequence[Constraint]:
-        return full_demand(self.snapshot, self.service.id, self.whole_spec).constraints
+        return full_demand(self.snapshot, self.service.id, self.spec_with_sidecars).constraints
 
     @cached_property
     def _host_ports(self) -> list[PortConfig]:
@@ -166,11 +166,11 @@ class ServiceState:
 
     def slots(self, keys: Iterable[SlotKey] | None = None) -> list[Slot]:
         """The slots that have tasks, sorted by key: all, or those with the given keys."""
-        found = [self._slot(key, tasks) for key, tasks in self.snapshot.tasks.slots(self.service.id, keys)]
+        found = [self._build_slot(key, tasks) for key, tasks in self.snapshot.tasks.slots(self.service.id, keys)]
         found.sort(key=lambda slot: slot.key)
         return found
 
-    def _slot(self, key: SlotKey, tasks: tuple[Task, ...]) -> Slot:
+    def _build_slot(self, key: SlotKey, tasks: tuple[Task, ...]) -> Slot:
         slot = Slot(key, tasks)
         if len(tasks) == 1 and is_wanted(tasks[0]):
             slot.current.append(tasks[0])  # the quick path for nearly all slots
@@ -178,7 +178,7 @@ class ServiceState:
         for task in tasks:
             if is_wanted(task):
                 slot.current.append(task)
-            elif not self.is_released(task):
+            elif not self.has_released_slot(task):
                 slot.leaving.append(task)
         return slot
 
@@ -187,7 +187,7 @@ class ServiceState:
         return anonymous.has_anonymous_data(self.snapshot, self.service)
 
     @cached_property
-    def written_path(self) -> str:
+    def anonymous_data_path(self) -> str:
         """The path at which the service's tasks write to an anonymous volume. Empty if they do not."""
         return anonymous.written_path(self.snapshot, self.service)
 
@@ -197,7 +197,7 @@ class ServiceState:
         Empty unless the next task may have to inherit an anonymous volume. The slot's own tasks are checked first,
         because their statuses show a write before the nodes' reports do."""
         own = (each.volume.target for each in anonymous.required_by_slot(self.snapshot, self.service, key))
-        path = next(own, "") or self.written_path
+        path = next(own, "") or self.anonymous_data_path
         return path and f"it continues with the data at {path}"
 
     def has_anonymous_data_in(self, key: SlotKey) -> bool:
@@ -206,11 +206,11 @@ class ServiceState:
     @cached_property
     def _has_slot_volumes(self) -> bool:
         has_namesakes = bool(self.snapshot.volumes.namesakes_of(self.service.spec.name))
-        return has_slot_volumes(self.whole_spec) or has_namesakes or self.has_anonymous_data
+        return has_slot_volumes(self.spec_with_sidecars) or has_namesakes or self.has_anonymous_data
 
     def _nodes_losing_volumes(self, slot: int) -> dict[str, bool]:
         """Maps each node that a volume of the slot will leave to whether the tasks there have to stop now."""
-        spec = self.whole_spec
+        spec = self.spec_with_sidecars
         if not (spec.container.mounts or self.has_anonymous_data):
             return {}
         primaries = [volume.home for volume in volumes_with_primary(self.snapshot, spec, self.service.spec.name, slot)]
@@ -221,7 +221,7 @@ class ServiceState:
         key = task.node_id, task.slot if self._has_slot_volumes else 0
         found = self._conditions.get(key)
         if found is None:
-            found = self._conditions[key] = self._condition_of(*key)
+            found = self._conditions[key] = self._find_node_condition(*key)
         if task.status.state < TASK_STATE_ASSIGNED:  # it holds no data yet, and the scheduler checks its volumes
             waits_for_boot = found is NodeCondition.DRAINING and self.is_shutting_down(task)
             return NodeCondition.OK if found is NodeCondition.DATA_MOVING or waits_for_boot else found
@@ -235,7 +235,7 @@ class ServiceState:
         """Whether the host of the task's node is shutting down. The node must exist."""
         return self.snapshot.nodes[task.node_id].description.shutting_down
 
-    def must_leave(self, task: Task) -> bool:
+    def must_stop_unreplaced(self, task: Task) -> bool:
         """Whether a task on a draining node stops even if no other task can take its place.
 
         That applies in three cases. A host that shuts down cannot wait. A task with low priority, such as that of a
@@ -243,7 +243,7 @@ class ServiceState:
         is_one_off = self.service.spec.task.HasField("one_off")
         return self.is_shutting_down(task) or is_one_off or has_low_priority(self.snapshot, task.service_name)
 
-    def must_stop(self, task: Task) -> bool:
+    def is_about_to_stop(self, task: Task) -> bool:
         """Whether a serving task is about to stop: this round stops its slot, its host shuts down, or its volume moves."""
         is_taken = slot_key(task) in self.stopping
         return is_taken or self.is_shutting_down(task) or self.node_condition(task) is NodeCondition.DATA_MOVING
@@ -262,7 +262,7 @@ class ServiceState:
                 return True
         return False
 
-    def _condition_of(self, node_id: str, slot: int) -> NodeCondition:
+    def _find_node_condition(self, node_id: str, slot: int) -> NodeCondition:
         if not node_id:
             return NodeCondition.OK
         node = self.snapshot.nodes.get(node_id)
@@ -277,13 +277,13 @@ class ServiceState:
             return NodeCondition.DATA_MOVING if moving[node_id] else NodeCondition.OK
         return NodeCondition.DRAINING if node.spec.availability == AVAILABILITY_DRAIN else NodeCondition.OK
 
-    def is_released(self, task: Task) -> bool:
+    def has_released_slot(self, task: Task) -> bool:
         """Whether an old task no longer keeps its successor from starting, because it has stopped or its node is lost.
 
         A task with a lease blocks its successor for as long as it may hold that lease."""
         if task.lease:
             return not may_hold_lease(task)
-        if self.awaits_node_of(task):
+        if self.must_wait_for_node_of(task):
             return False
         if is_confirmed_stopped(task) or is_ended(task):
             return True
@@ -292,7 +292,7 @@ class ServiceState:
             return not self.writes_to_shared_storage  # the task still reaches that, and no lease stops it
         return condition in (NodeCondition.LOST, NodeCondition.GONE)
 
-    def awaits_node_of(self, task: Task) -> bool:
+    def must_wait_for_node_of(self, task: Task) -> bool:
         """Whether the slot's next task must wait until this task's node returns or is removed.
 
         That applies if this task may still write to shared storage that allows only one writer."""
@@ -304,28 +304,31 @@ class ServiceState:
 
         That is any source other than a local volume. It includes a bind mount, because its directory may be on a file
         server."""
-        local, mounts = set(local_volumes(self.snapshot, self.whole_spec)), self.whole_spec.container.mounts
+        local, mounts = (
+            set(local_volumes(self.snapshot, self.spec_with_sidecars)),
+            self.spec_with_sidecars.container.mounts,
+        )
         return any(mount.source and not mount.read_only and mount.source not in local for mount in mounts)
 
-    def policy_of(self, task: Task) -> RestartPolicy:
+    def restart_policy_of(self, task: Task) -> RestartPolicy:
         """The restart policy of the task's own revision."""
         return (self.snapshot.revisions.get(task.revision_id) or self.revision).spec.task.restart
 
-    def spec_is_old(self, revision_id: str) -> bool:
+    def is_revision_outdated(self, revision_id: str) -> bool:
         """Whether the tasks of a revision must be replaced by tasks of the service's current revision."""
         if revision_id == self.revision.id:
             return False
-        known = self._dirty.get(revision_id)
+        known = self._outdated.get(revision_id)
         if known is None:
             other = self.snapshot.revisions.get(revision_id)
-            known = self._dirty[revision_id] = other is None or requires_new_tasks(self.revision, other)
+            known = self._outdated[revision_id] = other is None or requires_new_tasks(self.revision, other)
         return known
 
     def has_old_spec(self, task: Task) -> bool:
         """Whether the task must be replaced because the service's task spec has changed.
 
         A placed task need not be replaced if only constraints have changed, and its node meets them."""
-        if not self.spec_is_old(task.revision_id):
+        if not self.is_revision_outdated(task.revision_id):
             return False
         if task.status.state < TASK_STATE_ASSIGNED or task.canary or task.partner_id:
             return True
@@ -335,13 +338,13 @@ class ServiceState:
         node = self.snapshot.nodes.get(task.node_id)
         return not (self._constrained[task.revision_id] and may_stay_on_node(node, task, self.revision.spec.task))
 
-    def is_dirty(self, task: Task) -> bool:
+    def is_outdated(self, task: Task) -> bool:
         """Whether the task must be replaced, because the service's spec, singleton label, ports or sidecars have changed."""
         return (
             self.has_old_spec(task)
             or self.has_old_singleton_label(task)
             or self._has_outdated_ports(task)
-            or bool(self.old_sidecars(task))
+            or bool(self.outdated_sidecar_ids(task))
         )
 
     def has_old_singleton_label(self, task: Task) -> bool:
@@ -355,7 +358,7 @@ class ServiceState:
     def _is_singleton(self) -> bool:
         return is_singleton(self.service.spec)
 
-    def old_sidecars(self, task: Task) -> list[str]:
+    def outdated_sidecar_ids(self, task: Task) -> list[str]:
         """The ids of the sidecar services that have an old spec in the task's pod."""
         if not task.sidecars:
             return []
@@ -391,7 +394,7 @@ class ServiceView(ServiceState):
     keys: Collection[SlotKey] | None = None  # the slots that this round looks at; None means all
     idle: Collection[SlotKey] = ()  # the other slots that the service keeps; they only count (see `agenda`)
     room: int = MAX_REPLICAS  # how many replicas this round may still add
-    first_awake: int = 1  # all slots with lower numbers are idle
+    first_awake_slot: int = 1  # all slots with lower numbers are idle
 
     def new_task(
         self,
@@ -421,15 +424,15 @@ class ServiceView(ServiceState):
             earlier = () if opens_slot else reversed(self.snapshot.tasks.in_slot(self.service.id, key))
             old = next((each for each in earlier if revision_id in ("", each.revision_id)), None)
             task.sidecars[:] = next_sidecars(self.snapshot, self.service.id, old, is_update=not revision_id)
-        return Create(self._data_settings.applied_to(self._expectations.applied_to(task)))
+        return Create(self._data_settings.applied_to(self._readiness_planner.add_checks_to(task)))
 
     @cached_property
     def _data_settings(self) -> DataSettings:
         return DataSettings(self.snapshot, self.service)
 
     @cached_property
-    def _expectations(self) -> Expectations:
-        return Expectations(self.snapshot, self.service)
+    def _readiness_planner(self) -> ReadinessPlanner:
+        return ReadinessPlanner(self.snapshot, self.service)
 
     @cached_property
     def _blank_task(self) -> Task:
@@ -440,6 +443,6 @@ class ServiceView(ServiceState):
         return with_role(self.snapshot, service, task)
 
 
-def stop(task: Task) -> Change:
+def stop_task(task: Task) -> Change:
     """Marks a task for shutdown."""
     return SetDesiredState(task.id, TASK_STATE_SHUTDOWN)

@@ -10,7 +10,7 @@ from orchestrator.core.controllers.canaries import reconcile_canary
 from orchestrator.core.controllers.dependencies import HOOK_POLL, is_post_hook, unmet_dependency
 from orchestrator.core.controllers.losses import ReplacementBudget
 from orchestrator.core.controllers.modes import mode_of
-from orchestrator.core.controllers.modes.stopped import restore_stop_expires_at, shorten_grace, with_stopped
+from orchestrator.core.controllers.modes.stopped import restore_stop_expires_at, shorten_grace_for_restore, with_stopped
 from orchestrator.core.controllers.one_offs import one_off_removal_time
 from orchestrator.core.controllers.pace import HandoverLimiter
 from orchestrator.core.controllers.pods.tasks import reconcile_sidecar, update_sidecar_lists
@@ -38,7 +38,7 @@ def reconcile_service(
     """Decides the changes for one service, and when to look at it again. `now` is the wall-clock time.
 
     A service that is being removed needs only `reap_service`."""
-    keys = agenda.take(snapshot, service_id)
+    keys = agenda.begin_round(snapshot, service_id)
     service = snapshot.services[service_id]
     revision = snapshot.revisions.get(service.revision_id)
     reaped = reap_service(snapshot, service_id, keys)
@@ -48,35 +48,37 @@ def reconcile_service(
         removed = copy_of(service)
         removed.removing = True
         return Decision((Update(removed),))
-    view = ServiceView(snapshot, service, revision, now, new_id, budget, keys, agenda.idle, room, agenda.first_awake())
-    decision = _reconcile(view, agenda)
+    view = ServiceView(
+        snapshot, service, revision, now, new_id, budget, keys, agenda.idle, room, agenda.first_awake_slot()
+    )
+    decision = _reconcile_service_and_tasks(view, agenda)
     return Decision(decision.changes + reaped.changes, earliest([decision.wake_at, remove_at]))
 
 
-def _has_finished_waiting(view: ServiceView, service: Service) -> bool:
+def _are_dependencies_newly_met(view: ServiceView, service: Service) -> bool:
     return service.waiting and not service.stopped and unmet_dependency(view.snapshot, service, view.now) is None
 
 
-def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
+def _reconcile_service_and_tasks(view: ServiceView, agenda: Agenda) -> Decision:
     service, slots = view.service, view.slots(view.keys)
     if (at := restore_stop_expires_at(service)) is not None and at <= view.now:
         return Decision((Update(with_stopped(service, False)),))
-    if _has_finished_waiting(view, service):
+    if _are_dependencies_newly_met(view, service):
         released = copy_of(service)
         released.waiting = False
         return Decision((Update(released),))  # the next round deploys the service
     if (
-        renewed := shorten_grace(view, slots)
-        or _drop_connections(service, slots)
-        or _pass_on_project_paths(service, slots)
-        or _mark_interchangeable(view, slots)
+        renewed := shorten_grace_for_restore(view, slots)
+        or _skip_connection_draining(service, slots)
+        or _copy_project_paths_to_tasks(service, slots)
+        or _mark_interchangeable_tasks(view, slots)
     ):
-        agenda.reopen(slots)
+        agenda.reopen_slots(slots)
         return Decision(tuple(renewed))
     return _reconcile_pod(view, slots, agenda)
 
 
-def _drop_connections(service: Service, slots: list[Slot]) -> list[Update]:
+def _skip_connection_draining(service: Service, slots: list[Slot]) -> list[Update]:
     """Makes the stopping tasks of an urgent rollback get their stop signal without waiting for their open connections.
 
     A rollback is urgent if most requests fail. The callers of these tasks would otherwise keep failing."""
@@ -89,12 +91,12 @@ def _drop_connections(service: Service, slots: list[Slot]) -> list[Update]:
     return list(map(Update, tasks))
 
 
-def _mark_interchangeable(view: ServiceView, slots: list[Slot]) -> list[Update]:
+def _mark_interchangeable_tasks(view: ServiceView, slots: list[Slot]) -> list[Update]:
     """Records in each task whether the service's replicas are interchangeable, so that no slot keeps anonymous volumes."""
     return mark_interchangeable(view.snapshot, view.service, [task for slot in slots for task in slot.current])
 
 
-def _pass_on_project_paths(service: Service, slots: list[Slot]) -> list[Update]:
+def _copy_project_paths_to_tasks(service: Service, slots: list[Slot]) -> list[Update]:
     """Copies the service's project paths to its running tasks.
 
     A *project path* is where the Compose file asks for a writable mount of the project's directory, but the task has
@@ -111,10 +113,10 @@ def _pass_on_project_paths(service: Service, slots: list[Slot]) -> list[Update]:
 def _reconcile_pod(view: ServiceView, slots: list[Slot], agenda: Agenda) -> Decision:
     if (main := main_of(view.snapshot, view.service.id)) is not None:
         return reconcile_sidecar(view, main)
-    if any(_has_finished_waiting(view, sidecar) for sidecar in view.sidecars):
+    if any(_are_dependencies_newly_met(view, sidecar) for sidecar in view.sidecars):
         return Decision()  # this round releases the sidecar, and the next one deploys the whole pod
     if corrections := (*update_sidecar_lists(view, slots), *update_sidecar_statuses(view, slots)):
-        agenda.reopen(slots)
+        agenda.reopen_slots(slots)
         return Decision(corrections)  # all else depends on them
     return _reconcile_slots(view, slots, agenda)
 
@@ -123,12 +125,12 @@ def _reconcile_slots(view: ServiceView, slots: list[Slot], agenda: Agenda) -> De
     service, mode = view.service, mode_of(view.service)
     if service.waiting and not service.stopped:
         replicas = [slot for slot in slots if slot.current and not slot.is_canary]
-        changes, stay, wake_at = mode.hold(view, replicas)
+        changes, stay, wake_at = mode.arrange_slots_while_waiting(view, replicas)
         if is_post_hook(service):
             wake_at = earliest([wake_at, view.now + HOOK_POLL])
         update = UpdateDecision()
     else:
-        changes, stay, wake_at = mode.arrange(view, slots)
+        changes, stay, wake_at = mode.arrange_slots(view, slots)
         # Skip the slots that the update changes: a slot gets at most one new task in each round.
         update = reconcile_update(view, stay) if mode.updates_slots else UpdateDecision()
     if update.has_failed:
@@ -146,7 +148,7 @@ def _reconcile_slots(view: ServiceView, slots: list[Slot], agenda: Agenda) -> De
             decision = reconcile_slot(view, slot, limiter)
             changes += decision.changes
             wakes.append(decision.wake_at)
-    wakes.append(limiter.disruptions.next_at())
+    wakes.append(limiter.disruptions.next_unblock_at())
     if mode.skips_idle_slots:
-        agenda.put_back(view, slots, limiter)
+        agenda.finish_round(view, slots, limiter)
     return Decision(tuple(changes), earliest(wakes))

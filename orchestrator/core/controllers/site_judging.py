@@ -29,7 +29,7 @@ from swarm.v1.traffic_pb2 import ServiceTraffic, Traffic
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.controllers.error_rates import ENOUGH_REQUESTS, MIN_ERRORS, MIN_INCREASE, ErrorRate
-from orchestrator.core.controllers.recovery import RECOVERY_PERIOD, recovered_at
+from orchestrator.core.controllers.recovery import RECOVERY_PERIOD, stack_recovered_at
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.roles import may_fail_with_stack
@@ -68,7 +68,7 @@ def traffic_windows_for(snapshot: Snapshot, service: Service) -> Sequence[float]
         return ()
     if (watch := watch_of(service)) is not None:
         return () if watch.HasField("verdict") or service.waiting else WINDOWS
-    if _needs_baseline(snapshot, service):
+    if _needs_baseline_error_rates(snapshot, service):
         return (*WINDOWS, MAX_WINDOW)
     return WINDOWS if _may_hurry_rollback(snapshot, service) else ()
 
@@ -88,24 +88,24 @@ def judge_by_site(snapshot: Snapshot, service: Service, traffic: SiteTraffic, no
             changed.site_watch.verdict.CopyFrom(verdict)
     elif service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         changed.update_status.hurries = _most_requests_fail(snapshot, service, traffic)
-    elif baselines := list(_find_baselines(snapshot, service, traffic, now)):
+    elif baselines := list(_error_rates_before_update(snapshot, service, traffic, now)):
         begun = types.SiteWatch(revision_id=service.revision_id, began_at=timestamp(now), baselines=baselines)
         changed.site_watch.CopyFrom(begun)
     return None if changed == service else changed
 
 
-def _responses(traffic: SiteTraffic, window: float, site_id: str) -> ServiceTraffic:
+def _responses_of_service(traffic: SiteTraffic, window: float, site_id: str) -> ServiceTraffic:
     return traffic[window].services.get(site_id) or ServiceTraffic()
 
 
-def _rate(traffic: SiteTraffic, window: float, site_id: str) -> ErrorRate:
-    return ErrorRate.of(*_responses(traffic, window, site_id).routes.values())
+def _error_rate_of_service(traffic: SiteTraffic, window: float, site_id: str) -> ErrorRate:
+    return ErrorRate.of(*_responses_of_service(traffic, window, site_id).routes.values())
 
 
 # ------------------------------------------------------------------------------------------------------------ baselines
 
 
-def _is_changing(snapshot: Snapshot, service: Service) -> bool:
+def _is_replacing_tasks(snapshot: Snapshot, service: Service) -> bool:
     """Whether an update is replacing the service's tasks, or waits for a dependency to do so."""
     if service.waiting and not service.update_status.state:
         tasks = snapshot.tasks.of_service(service.id)
@@ -113,26 +113,33 @@ def _is_changing(snapshot: Snapshot, service: Service) -> bool:
     return service.update_status.state == types.UPDATE_STATE_UPDATING
 
 
-def _needs_baseline(snapshot: Snapshot, service: Service) -> bool:
+def _needs_baseline_error_rates(snapshot: Snapshot, service: Service) -> bool:
     """Whether the stack's 5xx rates may fail the service's update, so that the rates before it must be recorded."""
     config = service.spec.update
     can_fail = config.failure_action != types.FAILURE_ACTION_CONTINUE and config.max_failure_ratio < 1
     has_own_update = not is_job(service.spec) and main_of(snapshot, service.id) is None
-    return can_fail and has_own_update and _is_changing(snapshot, service) and bool(_watched_sites(snapshot, service))
+    return (
+        can_fail
+        and has_own_update
+        and _is_replacing_tasks(snapshot, service)
+        and bool(_routed_services_to_check(snapshot, service))
+    )
 
 
-def _watched_sites(snapshot: Snapshot, service: Service) -> list[Service]:
+def _routed_services_to_check(snapshot: Snapshot, service: Service) -> list[Service]:
     """The services with routes whose 5xx rates may fail this service's update.
 
     If nothing else in the stack changes, the service's own domains are left to `judging`. That module compares the new
     tasks with the old ones, so it can tell a bad version from an outage that hits both."""
-    is_alone = not any(_changes_with(snapshot, other, service) for other in services_in_same_stack(snapshot, service))
+    is_alone = not any(
+        _changes_together_with(snapshot, other, service) for other in services_in_same_stack(snapshot, service)
+    )
     return [site for site in sites_of(snapshot, service) if site.id != service.id or not is_alone]
 
 
-def _changes_with(snapshot: Snapshot, other: Service, service: Service) -> bool:
+def _changes_together_with(snapshot: Snapshot, other: Service, service: Service) -> bool:
     return other.id != service.id and (
-        _is_changing(snapshot, other) or _has_job_run_since_change(snapshot, other, service)
+        _is_replacing_tasks(snapshot, other) or _has_job_run_since_change(snapshot, other, service)
     )
 
 
@@ -142,7 +149,7 @@ def _has_job_run_since_change(snapshot: Snapshot, job: Service, service: Service
     return not job.spec.HasField("schedule") and any(seconds_of(run.started_at) >= changed_at for run in job.runs)
 
 
-def _find_baselines(
+def _error_rates_before_update(
     snapshot: Snapshot, service: Service, traffic: SiteTraffic, now: float
 ) -> Iterator[types.SiteBaseline]:
     """Yields the 5xx rate before the update for each watched site, unless it has an outage or hardly any requests.
@@ -151,9 +158,9 @@ def _find_baselines(
     version are left out."""
     clean_for = now - _last_bad_version_at(snapshot, service)
     windows = [window for window in (JUDGED_WINDOW, MAX_WINDOW) if window <= clean_for] or [SUSTAINED]
-    for site in _watched_sites(snapshot, service):
-        lately, usual = (_rate(traffic, window, site.id) for window in (windows[0], windows[-1]))
-        current = (_rate(traffic, window, site.id) for window in (RECENT, SUSTAINED))
+    for site in _routed_services_to_check(snapshot, service):
+        lately, usual = (_error_rate_of_service(traffic, window, site.id) for window in (windows[0], windows[-1]))
+        current = (_error_rate_of_service(traffic, window, site.id) for window in (RECENT, SUSTAINED))
         standard = usual.share if clean_for >= JUDGED_WINDOW else 0.0
         has_outage = any(rate.errors > 1 and rate.share >= standard + MIN_INCREASE for rate in current)
         if usual.requests >= MIN_ERRORS and not has_outage:
@@ -185,19 +192,24 @@ def _find_verdict(
     for baseline in watch.baselines:
         if (site := snapshot.services.get(baseline.service_id)) is None:
             continue
-        usual, rates = ErrorRate(baseline.errors, baseline.requests), _counted_rates(snapshot, service, site, traffic)
+        usual, rates = (
+            ErrorRate(baseline.errors, baseline.requests),
+            _error_rates_by_window(snapshot, service, site, traffic),
+        )
         has_recovered = rates[RECENT].requests >= ENOUGH_REQUESTS and not rates[RECENT].exceeds(usual)
         is_suspect |= rates[SUSTAINED].exceeds(usual) and not has_recovered
-        if rates[JUDGED_WINDOW].is_clearly_above(usual) and _is_sustained(rates, usual):
+        if rates[JUDGED_WINDOW].is_clearly_above(usual) and _are_errors_sustained(rates, usual):
             failure = f"5xx responses of {site.spec.name}: {rates[JUDGED_WINDOW]} during the update, {usual} before"
-    counts_from = recovered_at(snapshot, services_in_same_stack(snapshot, service), seconds_of(watch.began_at))
+    counts_from = stack_recovered_at(snapshot, services_in_same_stack(snapshot, service), seconds_of(watch.began_at))
     if failure and now >= counts_from and _may_have_caused_errors(snapshot, service):
         return types.Verdict(failure=failure)
     extension = MAX_EXTENSION if is_suspect and counts_from < inf else 0.0
     return types.Verdict() if now >= watch_ends_at(service) + extension else None
 
 
-def _counted_rates(snapshot: Snapshot, service: Service, site: Service, traffic: SiteTraffic) -> dict[float, ErrorRate]:
+def _error_rates_by_window(
+    snapshot: Snapshot, service: Service, site: Service, traffic: SiteTraffic
+) -> dict[float, ErrorRate]:
     """The 5xx rate of the routed service `site` in each time window, by the window's length in seconds.
 
     A migration may break the old version, and no rollback undoes it. So after a job, the responses of old tasks are
@@ -207,13 +219,13 @@ def _counted_rates(snapshot: Snapshot, service: Service, site: Service, traffic:
     )
     rates = {}
     for window in WINDOWS:
-        by_revision = _responses(traffic, window, site.id).revisions
+        by_revision = _responses_of_service(traffic, window, site.id).revisions
         old = (part for id_, part in by_revision.items() if follows_job and id_ != site.revision_id)
-        rates[window] = _rate(traffic, window, site.id).without(ErrorRate.of(*old))
+        rates[window] = _error_rate_of_service(traffic, window, site.id).without(ErrorRate.of(*old))
     return rates
 
 
-def _is_sustained(rates: Mapping[float, ErrorRate], usual: ErrorRate) -> bool:
+def _are_errors_sustained(rates: Mapping[float, ErrorRate], usual: ErrorRate) -> bool:
     """Whether the error rate exceeds `usual` in each part of the last SUSTAINED seconds. One part may have no
     requests."""
     totals = [ErrorRate(0, 0), *(rates[window] for window in WINDOWS if window <= SUSTAINED)]
@@ -249,10 +261,12 @@ def _may_hurry_rollback(snapshot: Snapshot, service: Service) -> bool:
 def _most_requests_fail(snapshot: Snapshot, service: Service, traffic: SiteTraffic) -> bool:
     """Whether most recent requests get a 5xx response, on all domains of the stack together or on the service's own."""
 
-    def summed(window: float, sites: Sequence[Service]) -> ErrorRate:
-        return ErrorRate.of(*(part for site in sites for part in _responses(traffic, window, site.id).routes.values()))
+    def total_error_rate(window: float, sites: Sequence[Service]) -> ErrorRate:
+        return ErrorRate.of(
+            *(part for site in sites for part in _responses_of_service(traffic, window, site.id).routes.values())
+        )
 
     return any(
-        summed(JUDGED_WINDOW, sites).errors >= MIN_ERRORS and summed(SUSTAINED, sites).share > 1 / 2
+        total_error_rate(JUDGED_WINDOW, sites).errors >= MIN_ERRORS and total_error_rate(SUSTAINED, sites).share > 1 / 2
         for sites in (sites_of(snapshot, service), [service])
     )

@@ -6,7 +6,7 @@ states of the slot's tasks show which one is under way, so a new leader can cont
 * *Prepared* (stop-first updates, drained nodes): the successor's desired state is READY. Its node prepares it while the old
   task still serves. When it is ready and the `HandoverLimiter` allows it, the old task stops. Then the successor's desired
   state becomes RUNNING. If the successor cannot be prepared, the old task keeps running, also on a drained node.
-  It stops only if its volume moves, or its node cannot wait (`ServiceState.must_leave`).
+  It stops only if its volume moves, or its node cannot wait (`ServiceState.must_stop_unreplaced`).
 * *Start-first*: the successor's desired state is RUNNING from the beginning. The old task stops when the successor has
   outlived its monitor period. If no node has room for both, the scheduler makes the successor a prepared one.
 * *Immediate* (failed tasks, lost nodes): the old task is marked for shutdown. The successor's desired state is RUNNING,
@@ -48,10 +48,14 @@ from orchestrator.core.controllers.outages import (
     stays_wanted_in_outage,
     successor_dropped_at,
 )
-from orchestrator.core.controllers.overlaps import delays_replacement, delays_update, must_wait_for
-from orchestrator.core.controllers.pace import HandoverLimiter, gets_verdict, monitor_period_ends_at
+from orchestrator.core.controllers.overlaps import (
+    is_replacement_waiting_for_stop,
+    is_update_waiting_for_stop,
+    must_wait_for_stopping_tasks,
+)
+from orchestrator.core.controllers.pace import HandoverLimiter, is_error_rate_measurable, monitor_period_ends_at
 from orchestrator.core.controllers.pods.tasks import has_prepared_sidecars
-from orchestrator.core.controllers.service_view import NodeCondition, ServiceView, Slot, stop
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceView, Slot, stop_task
 from orchestrator.core.queries.restarts import backoff, exited_by_itself, failures_in_a_row, restart_at
 from orchestrator.core.queries.update_status import is_paused
 from orchestrator.core.services.update_defaults import active_update_config, must_stop_first
@@ -76,7 +80,7 @@ _NOTHING = Decision()
 
 
 @dataclass
-class _Plan:
+class _SlotPlan:
     changes: list[Change] = field(default_factory=list)
     wakes: list[float | None] = field(default_factory=list)
 
@@ -90,48 +94,56 @@ def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> D
     It does not begin updates: `reconcile_update` decides about these for the whole service."""
     if not slot.current or needs_no_action(view, slot):
         return _NOTHING
-    plan = _Plan()
+    plan = _SlotPlan()
     if slot.older and (at := successor_dropped_at(view, slot.newest, slot.older[-1])) is not None:
-        dropped = stop(slot.newest) if slot.newest.node_id else Remove(kinds.TASK, slot.newest.id)
+        dropped = stop_task(slot.newest) if slot.newest.node_id else Remove(kinds.TASK, slot.newest.id)
         return Decision((dropped,)) if at <= view.now else Decision(wake_at=at)
     if _must_drop_new_task(view, slot):
-        return Decision((stop(slot.newest),))
-    if _has_paused_update_by_errors(view, slot.newest) and (revision_id := _serving_old_revision(view)):
+        return Decision((stop_task(slot.newest),))
+    if _have_errors_paused_update(view, slot.newest) and (revision_id := _newest_working_old_revision(view)):
         successor = view.new_task(slot.key, revision_id=revision_id, desired=_desired_state_of_replacement(view, slot))
-        return Decision((*map(stop, slot.current), successor))
+        return Decision((*map(stop_task, slot.current), successor))
     newest, older = slot.newest, list(_keep_useful_older_tasks(view, slot, plan))
-    keeper = next((task for task in reversed(older) if not view.is_dirty(task)), None)
-    if keeper is not None and view.is_dirty(newest):
+    keeper = next((task for task in reversed(older) if not view.is_outdated(task)), None)
+    if keeper is not None and view.is_outdated(newest):
         # The update was reverted during the replacement, so the old task has the wanted spec again.
-        plan.changes += [stop(task) for task in slot.current if task.id != keeper.id]
+        plan.changes += [stop_task(task) for task in slot.current if task.id != keeper.id]
         return plan.decision()
     # The newest task may wait for the volume, which leaves only when all its tasks have stopped.
-    plan.changes += [stop(task) for task in older if view.node_condition(task) is NodeCondition.DATA_MOVING]
+    plan.changes += [stop_task(task) for task in older if view.node_condition(task) is NodeCondition.DATA_MOVING]
     older = [task for task in older if view.node_condition(task) is not NodeCondition.DATA_MOVING]
     condition = view.node_condition(newest)
     if is_ended(newest):
-        _restart(view, slot, older, plan, limiter)
+        _restart_exited_task(view, slot, older, plan, limiter)
     elif condition in (NodeCondition.LOST, NodeCondition.GONE):
-        _replace_lost(view, slot, newest, older, plan)
+        _replace_task_on_lost_node(view, slot, newest, older, plan)
     elif condition is NodeCondition.DATA_MOVING:
-        plan.changes += [stop(newest), _create_successor(view, slot, newest, older, newest.consecutive_failures)]
+        plan.changes += [stop_task(newest), _create_successor(view, slot, newest, older, newest.consecutive_failures)]
     elif condition is NodeCondition.DRAINING:
-        _replace_draining(view, slot, newest, older, plan)
+        _replace_task_on_draining_node(view, slot, newest, older, plan)
     else:
         _advance_takeover(view, slot, older, plan, limiter)
     return plan.decision()
 
 
-def _advance_takeover(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:
+def _advance_takeover(
+    view: ServiceView, slot: Slot, older: list[Task], plan: _SlotPlan, limiter: HandoverLimiter
+) -> None:
     """Takes the next step in replacing the slot's older tasks by its newest one.
 
     The newest task's node must be up and not draining."""
     newest = slot.newest
     if _would_lose_data(view, slot, older):
-        plan.changes += [stop(newest)] if older else [stop(newest), _create_successor(view, slot, newest, older, 0)]
+        plan.changes += (
+            [stop_task(newest)] if older else [stop_task(newest), _create_successor(view, slot, newest, older, 0)]
+        )
     elif older:
-        _hand_over(view, newest, older, plan, limiter)
-    elif newest.desired_state == TASK_STATE_READY and newest.node_id and any(map(view.awaits_node_of, slot.leaving)):
+        _stop_replaced_tasks(view, newest, older, plan, limiter)
+    elif (
+        newest.desired_state == TASK_STATE_READY
+        and newest.node_id
+        and any(map(view.must_wait_for_node_of, slot.leaving))
+    ):
         # Only a task without a node can show why it waits.
         plan.changes += _replace_successor(view, slot, _revision_for_successor(view, newest))
     elif newest.desired_state == TASK_STATE_READY and not slot.leaving and not plan.changes:
@@ -146,12 +158,12 @@ def needs_no_action(view: ServiceView, slot: Slot) -> bool:
         len(slot.current) == 1
         and newest.desired_state == TASK_STATE_RUNNING
         and view.node_condition(newest) is NodeCondition.OK
-        and (not is_ended(newest) or restart_at(newest, slot.tasks, view.policy_of(newest)) is None)
-        and not _has_paused_update_by_errors(view, newest)
+        and (not is_ended(newest) or restart_at(newest, slot.tasks, view.restart_policy_of(newest)) is None)
+        and not _have_errors_paused_update(view, newest)
     )
 
 
-def _keep_useful_older_tasks(view: ServiceView, slot: Slot, plan: _Plan) -> Iterator[Task]:
+def _keep_useful_older_tasks(view: ServiceView, slot: Slot, plan: _SlotPlan) -> Iterator[Task]:
     """Yields the older tasks that can keep serving until the newest is ready. Stops the others."""
     for task in slot.older:
         if stays_wanted_in_outage(view, task, slot.newest):
@@ -161,7 +173,7 @@ def _keep_useful_older_tasks(view: ServiceView, slot: Slot, plan: _Plan) -> Iter
             or task.status.state < TASK_STATE_RUNNING
             or view.node_condition(task) in (NodeCondition.LOST, NodeCondition.GONE)
         ):
-            plan.changes.append(stop(task))
+            plan.changes.append(stop_task(task))
         else:
             yield task
 
@@ -179,37 +191,49 @@ def _would_lose_data(view: ServiceView, slot: Slot, older: list[Task]) -> bool:
 def _must_drop_new_task(view: ServiceView, slot: Slot) -> bool:
     """Whether the slot's new task must stop and the old one stay, because the update paused before the new one
     worked."""
-    if not slot.older or not is_paused(view.service) or view.is_dirty(slot.newest) or not view.is_dirty(slot.older[-1]):
+    if (
+        not slot.older
+        or not is_paused(view.service)
+        or view.is_outdated(slot.newest)
+        or not view.is_outdated(slot.older[-1])
+    ):
         return False
     newest = slot.newest
-    has_passed = not gets_verdict(view.service, newest) or (newest.HasField("verdict") and not newest.verdict.failure)
+    has_good_verdict = newest.HasField("verdict") and not newest.verdict.failure
+    has_passed = has_good_verdict or not is_error_rate_measurable(view.service, newest)
     return newest.desired_state == TASK_STATE_READY or not is_healthy(newest) or not has_passed
 
 
-def _has_paused_update_by_errors(view: ServiceView, task: Task) -> bool:
+def _have_errors_paused_update(view: ServiceView, task: Task) -> bool:
     """Whether the task's 5xx responses have paused the update.
 
     False for a canary's task, because a paused canary gets no share of the requests anyway."""
     is_bad = task.HasField("verdict") and bool(task.verdict.failure) and not task.canary
-    return is_bad and view.service.update_status.state == UPDATE_STATE_PAUSED and not view.is_dirty(task)
+    return is_bad and view.service.update_status.state == UPDATE_STATE_PAUSED and not view.is_outdated(task)
 
 
-def _serving_old_revision(view: ServiceView) -> str:
+def _newest_working_old_revision(view: ServiceView) -> str:
     """The id of the newest old revision that still has a serving task, and whose secrets and other objects still exist.
 
     Empty if there is none."""
     tasks = view.snapshot.tasks.of_service(view.service.id)
     serving = {task.revision_id for task in tasks if is_serving(task) and not task.canary and not task.verdict.failure}
-    old = [view.snapshot.revisions[id_] for id_ in serving if view.spec_is_old(id_) and id_ in view.snapshot.revisions]
-    usable = [revision for revision in old if not view.snapshot.describe_missing_object(revision.spec.task)]
+    old = [
+        view.snapshot.revisions[id_]
+        for id_ in serving
+        if view.is_revision_outdated(id_) and id_ in view.snapshot.revisions
+    ]
+    usable = [revision for revision in old if not view.snapshot.missing(revision.spec.task)]
     return max(usable, key=lambda revision: revision.number).id if usable else ""
 
 
-def _restart(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:
+def _restart_exited_task(
+    view: ServiceView, slot: Slot, older: list[Task], plan: _SlotPlan, limiter: HandoverLimiter
+) -> None:
     newest = slot.newest
-    at = restart_at(newest, slot.tasks, view.policy_of(newest))
+    at = restart_at(newest, slot.tasks, view.restart_policy_of(newest))
     if (
-        _enforce_drain(view, newest, older, plan, limiter)
+        _enforce_drain_deadline(view, newest, older, plan, limiter)
         and at is None
         and not newest.status.HasField("running_since")
     ):
@@ -224,7 +248,7 @@ def _restart(view: ServiceView, slot: Slot, older: list[Task], plan: _Plan, limi
     successor = _create_successor(view, slot, newest, older, failures)
     assert isinstance(successor.object, Task)
     successor.object.pod_id = _inherited_pod_id(view, newest)
-    plan.changes += [stop(newest), successor]
+    plan.changes += [stop_task(newest), successor]
 
 
 def _inherited_pod_id(view: ServiceView, exited: Task) -> str:
@@ -238,11 +262,11 @@ def _inherited_pod_id(view: ServiceView, exited: Task) -> str:
     return exited.pod_id or (exited.id if has_run(exited) else "")
 
 
-def _replace_lost(view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _Plan) -> None:
+def _replace_task_on_lost_node(view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _SlotPlan) -> None:
     if (at := replacement_due_at(view, newest)) > view.now:
         plan.wakes.append(at)
-    elif not view.budget.take():
-        plan.wakes.append(view.budget.next_at())
+    elif not view.budget.try_take_token():
+        plan.wakes.append(view.budget.next_token_at())
     elif not older and view.node_condition(newest) is NodeCondition.LOST and is_tied_to_node(view, newest):
         plan.changes += _create_successor_beside_old(
             view, slot, _revision_for_successor(view, newest), UPDATE_ORDER_STOP_FIRST
@@ -253,24 +277,26 @@ def _replace_lost(view: ServiceView, slot: Slot, newest: Task, older: list[Task]
         )
     elif not older and serves_while_unfit(view, newest):
         plan.changes += _create_successor_beside_old(
-            view, slot, _revision_for_successor(view, newest), _drain_order(view, newest)
+            view, slot, _revision_for_successor(view, newest), _update_order_for_drain(view, newest)
         )
     else:
-        plan.changes += [stop(newest), _create_successor(view, slot, newest, older, newest.consecutive_failures)]
+        plan.changes += [stop_task(newest), _create_successor(view, slot, newest, older, newest.consecutive_failures)]
 
 
-def _replace_draining(view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _Plan) -> None:
+def _replace_task_on_draining_node(
+    view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _SlotPlan
+) -> None:
     if older:
         plan.changes += _replace_successor(view, slot, _revision_for_successor(view, newest))
     elif newest.status.state < TASK_STATE_RUNNING:
-        plan.changes += [stop(newest), _create_successor(view, slot, newest, older, newest.consecutive_failures)]
+        plan.changes += [stop_task(newest), _create_successor(view, slot, newest, older, newest.consecutive_failures)]
     else:
         plan.changes += _create_successor_beside_old(
-            view, slot, _revision_for_successor(view, newest), _drain_order(view, newest)
+            view, slot, _revision_for_successor(view, newest), _update_order_for_drain(view, newest)
         )
 
 
-def _drain_order(view: ServiceView, task: Task) -> UpdateOrder.ValueType:
+def _update_order_for_drain(view: ServiceView, task: Task) -> UpdateOrder.ValueType:
     """Whether a task on a drained node is replaced start-first or stop-first.
 
     This is the service's update order. If the service names none and the host shuts down, the successor starts first,
@@ -283,27 +309,31 @@ def _drain_order(view: ServiceView, task: Task) -> UpdateOrder.ValueType:
     return order if shared_mounts(mounts) else UPDATE_ORDER_START_FIRST
 
 
-def _hand_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:
+def _stop_replaced_tasks(
+    view: ServiceView, newest: Task, older: list[Task], plan: _SlotPlan, limiter: HandoverLimiter
+) -> None:
     """Stops the older tasks if the newest can take over. Until then they keep serving."""
     if newest.slot and newest.node_id and (is_unplaceable(newest) or needs_old_address(newest)):
-        plan.changes.append(stop(newest))  # rebalancing chose its node, but there is no room for both tasks
+        plan.changes.append(stop_task(newest))  # rebalancing chose its node, but there is no room for both tasks
     elif _can_take_over(view, newest, older, plan, limiter):
-        plan.changes += [stop(task) for task in older]
+        plan.changes += [stop_task(task) for task in older]
     else:
-        _enforce_drain(view, newest, older, plan, limiter)
+        _enforce_drain_deadline(view, newest, older, plan, limiter)
 
 
-def _enforce_drain(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> bool:
+def _enforce_drain_deadline(
+    view: ServiceView, newest: Task, older: list[Task], plan: _SlotPlan, limiter: HandoverLimiter
+) -> bool:
     """Stops the old tasks that cannot stay on a draining node, once their time is up or no node can take the successor.
 
     Returns whether any of the `older` tasks is on a drained node."""
     drained = [task for task in older if view.node_condition(task) is NodeCondition.DRAINING]
-    for task in filter(view.must_leave, drained):
+    for task in filter(view.must_stop_unreplaced, drained):
         ends = _drain_deadline(view, task, newest)
         if not is_unplaceable(newest) and view.now < ends:
             plan.wakes.append(ends)
-        elif limiter.disruptions.take(task) or (view.is_shutting_down(task) and view.now >= ends):
-            plan.changes.append(stop(task))
+        elif limiter.disruptions.try_stop_task(task) or (view.is_shutting_down(task) and view.now >= ends):
+            plan.changes.append(stop_task(task))
         elif view.is_shutting_down(task):
             plan.wakes.append(ends)
     return bool(drained)
@@ -318,16 +348,18 @@ def _drain_deadline(view: ServiceView, drained: Task, newest: Task) -> float:
     return seconds_of(since) + DRAIN_GRACE_PERIOD
 
 
-def _can_take_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> bool:
+def _can_take_over(
+    view: ServiceView, newest: Task, older: list[Task], plan: _SlotPlan, limiter: HandoverLimiter
+) -> bool:
     if newest.desired_state == TASK_STATE_READY or newest.lease or needs_old_address(newest):
         is_prepared = newest.status.state >= TASK_STATE_READY and has_prepared_sidecars(view.snapshot, newest)
-        if (is_prepared or needs_old_address(newest)) and limiter.take(older[-1], newest):
+        if (is_prepared or needs_old_address(newest)) and limiter.try_hand_over(older[-1], newest):
             return True
         plan.wakes.append(limiter.next_at)
         return False
     if not is_healthy(newest):
         return False
-    at = max(monitor_period_ends_at(view.service, newest), view.watched_until or 0.0)
+    at = max(monitor_period_ends_at(view.service, newest), view.crash_watch_ends_at or 0.0)
     plan.wakes.append(at if at > view.now else None)
     return at <= view.now
 
@@ -342,12 +374,12 @@ def _create_successor(view: ServiceView, slot: Slot, old: Task, older: list[Task
 
 def _desired_state_of_replacement(view: ServiceView, slot: Slot) -> TaskState.ValueType:
     """The desired state of a successor if all current tasks of the slot are marked for shutdown."""
-    stopping = [*slot.leaving, *(task for task in slot.current if _may_run(view, task))]
-    return TASK_STATE_READY if must_wait_for(view, slot, stopping) else TASK_STATE_RUNNING
+    stopping = [*slot.leaving, *(task for task in slot.current if _may_still_be_running(view, task))]
+    return TASK_STATE_READY if must_wait_for_stopping_tasks(view, slot, stopping) else TASK_STATE_RUNNING
 
 
-def _may_run(view: ServiceView, task: Task) -> bool:
-    return is_live(task) and task.status.state >= TASK_STATE_ASSIGNED and not view.is_released(task)
+def _may_still_be_running(view: ServiceView, task: Task) -> bool:
+    return is_live(task) and task.status.state >= TASK_STATE_ASSIGNED and not view.has_released_slot(task)
 
 
 def _create_successor_beside_old(
@@ -357,7 +389,7 @@ def _create_successor_beside_old(
 
     The successor starts at once if the order is start-first and two tasks may run together; otherwise it waits in
     READY. Returns no change if the slot must first wait for its stopping tasks."""
-    runs_once = view.runs_once or any(task.lease for task in slot.current)
+    runs_once = view.never_overlaps_tasks or any(task.lease for task in slot.current)
     if order != UPDATE_ORDER_START_FIRST or runs_once or any(map(must_stop_first, view.sidecars)):
         return [view.new_task(slot.key, revision_id=revision_id, desired=TASK_STATE_READY)]
     if reason := view.why_stop_first(slot.key):
@@ -365,8 +397,8 @@ def _create_successor_beside_old(
         assert isinstance(prepared.object, Task)
         prepared.object.stop_first_reason = reason
         return [prepared]
-    is_update = not revision_id and view.is_dirty(slot.newest)
-    if delays_replacement(view, slot) or (is_update and delays_update(view, slot)):
+    is_update = not revision_id and view.is_outdated(slot.newest)
+    if is_replacement_waiting_for_stop(view, slot) or (is_update and is_update_waiting_for_stop(view, slot)):
         return []
     return [view.new_task(slot.key, revision_id=revision_id)]
 
@@ -376,10 +408,10 @@ def _replace_successor(view: ServiceView, slot: Slot, revision_id: str) -> list[
     newest = slot.newest
     if newest.desired_state == TASK_STATE_READY:
         return [
-            stop(newest),
+            stop_task(newest),
             view.new_task(slot.key, revision_id=revision_id, desired=_desired_state_of_retry(view, slot, newest)),
         ]
-    return [stop(newest)]  # it may run already, so the next successor may have to wait until it has stopped
+    return [stop_task(newest)]  # it may run already, so the next successor may have to wait until it has stopped
 
 
 def _desired_state_of_retry(view: ServiceView, slot: Slot, successor: Task) -> TaskState.ValueType:
@@ -391,16 +423,16 @@ def _desired_state_of_retry(view: ServiceView, slot: Slot, successor: Task) -> T
     return TASK_STATE_RUNNING if successor.stop_first_reason else successor.desired_state
 
 
-def begin_update(view: ServiceView, slot: Slot, order: UpdateOrder.ValueType) -> list[Change]:
+def begin_slot_update(view: ServiceView, slot: Slot, order: UpdateOrder.ValueType) -> list[Change]:
     """Replaces a slot's newest task by one of the service's current revision."""
     newest = slot.newest
     if slot.older and newest.desired_state == TASK_STATE_RUNNING and newest.status.state < TASK_STATE_ASSIGNED:
         # In one step, or a drain that waits would create a successor with the old spec again and again.
-        return [stop(newest), *_create_successor_beside_old(view, slot, "", order)]
+        return [stop_task(newest), *_create_successor_beside_old(view, slot, "", order)]
     if slot.older:  # the previous update has not finished in this slot
         return _replace_successor(view, slot, "")
     if is_ended(newest) or newest.status.state < TASK_STATE_ASSIGNED:
-        return [stop(newest), view.new_task(slot.key, desired=_desired_state_of_replacement(view, slot))]
+        return [stop_task(newest), view.new_task(slot.key, desired=_desired_state_of_replacement(view, slot))]
     return _create_successor_beside_old(view, slot, "", order)
 
 
@@ -409,5 +441,5 @@ def _revision_for_successor(view: ServiceView, old: Task) -> str:
 
     The replacement keeps an old spec, so that restarts do not spread a paused update. A job's tasks always get the
     current spec."""
-    is_old = view.has_old_spec(old) or bool(view.old_sidecars(old))
+    is_old = view.has_old_spec(old) or bool(view.outdated_sidecar_ids(old))
     return old.revision_id if is_old and not is_job(view.service.spec) else ""

@@ -105,7 +105,7 @@ def _why_not_running(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: 
         return status.error
     if state <= TASK_STATE_PENDING or cause_of(status) == TASK_CAUSE_NOT_READY:
         return status.message
-    if state == TASK_STATE_RUNNING and (not task.consecutive_failures or _is_slow(task, now)):
+    if state == TASK_STATE_RUNNING and (not task.consecutive_failures or _is_current_step_slow(task, now)):
         return ""
     is_held = task.desired_state == state == TASK_STATE_READY and any(
         is_slow_to_stop(snapshot, each, now) for each in slot
@@ -113,7 +113,7 @@ def _why_not_running(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: 
     if task.consecutive_failures and not is_held:
         return next((other.status.error for other in reversed(slot) if other.id != task.id and other.status.error), "")
     return _describe_lease_wait(snapshot, task) or (
-        _describe_slow_step(snapshot, task, slot, now) if _is_slow(task, now) else ""
+        _describe_slow_step(snapshot, task, slot, now) if _is_current_step_slow(task, now) else ""
     )
 
 
@@ -134,7 +134,7 @@ def _describe_lease_wait(snapshot: Snapshot, ready: Task) -> str:
     return f"{role}, and waits for the task of {owner} to stop"
 
 
-def _is_slow(task: Task, now: float) -> bool:
+def _is_current_step_slow(task: Task, now: float) -> bool:
     return now - seconds_of(task.status.recorded_at) >= SLOW
 
 

@@ -9,7 +9,7 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_ended
 
 
-def renew_limits(snapshot: Snapshot) -> Iterator[Change]:
+def update_team_limits(snapshot: Snapshot) -> Iterator[Change]:
     """Yields an update for each task whose team's limits have changed.
 
     New tasks are left out, because the allocator and the scheduler set their limits."""

@@ -38,14 +38,14 @@ from swarm.v1.types_pb2 import (
     UpdateConfig,
 )
 
-from orchestrator.core.controllers.disruption import is_vacant, serves
-from orchestrator.core.controllers.majority import failure_of_peer
+from orchestrator.core.controllers.disruption import has_serving_task, is_slot_vacant, serves_on_live_node
+from orchestrator.core.controllers.majority import update_failure_in_quorum
 from orchestrator.core.controllers.modes.global_mode import keeps_old_tasks, nodes_keeping_old_tasks
-from orchestrator.core.controllers.overlaps import current_update_order, delays_update
-from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_verdict, monitor_period_ends_at
-from orchestrator.core.controllers.pods.updates import after_pod_failure, failed_task_in_pod
+from orchestrator.core.controllers.overlaps import current_update_order, is_update_waiting_for_stop
+from orchestrator.core.controllers.pace import VERDICT_TIMEOUT, awaits_error_rate_check, monitor_period_ends_at
+from orchestrator.core.controllers.pods.updates import apply_failure_action_to_pod, failed_task_in_pod
 from orchestrator.core.controllers.service_view import ServiceState, ServiceView, Slot
-from orchestrator.core.controllers.slots import begin_update
+from orchestrator.core.controllers.slots import begin_slot_update
 from orchestrator.core.queries.isolated_nodes import is_from_original
 from orchestrator.core.queries.quorums import forms_quorum, majority_of
 from orchestrator.core.queries.restarts import restart_at
@@ -81,10 +81,10 @@ class UpdateDecision(Decision):
 
 
 @dataclass
-class _UpdateState:
+class _UpdateProgress:
     """The progress of an update."""
 
-    dirty: list[Slot] = field(default_factory=list)
+    outdated: list[Slot] = field(default_factory=list)
     in_flight: int = 0
     delayed: int = 0  # slots in flight that only wait for the update's delay
     prepared: int = 0  # slots in flight whose new task waits for the old one to stop
@@ -99,7 +99,11 @@ class _UpdateState:
 def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision:
     """Begins, continues or ends the update of a service. `slots` are the slots that the service keeps."""
     state = view.service.update_status.state
-    if state in _IDLE and not any(view.is_dirty(slot.newest) for slot in slots) and not _changes_nodes(view):
+    if (
+        state in _IDLE
+        and not any(view.is_outdated(slot.newest) for slot in slots)
+        and not _may_change_allowed_nodes(view)
+    ):
         return UpdateDecision()
     if state in _IDLE:
         started = copy_of(view.service)
@@ -114,7 +118,7 @@ def _resume_rollback(view: ServiceView) -> UpdateDecision:
     """Lets a paused rollback complete once all tasks have its spec, and have worked for the monitor period."""
     service = view.service
     tasks = list(filter(is_wanted, view.snapshot.tasks.of_service(service.id)))
-    if not tasks or is_stuck_in_paused_update(view.snapshot, service) or any(map(view.is_dirty, tasks)):
+    if not tasks or is_stuck_in_paused_update(view.snapshot, service) or any(map(view.is_outdated, tasks)):
         return UpdateDecision()
     if (proven_at := max(monitor_period_ends_at(service, task) for task in tasks)) > view.now:
         return UpdateDecision(wake_at=proven_at)
@@ -123,7 +127,7 @@ def _resume_rollback(view: ServiceView) -> UpdateDecision:
     return UpdateDecision((Update(resumed),))
 
 
-def _changes_nodes(view: ServiceView) -> bool:
+def _may_change_allowed_nodes(view: ServiceView) -> bool:
     """Whether a global service has a new spec that may differ only in the nodes that it allows.
 
     Such a change starts an update, although it may replace no task. Otherwise `nodes_keeping_old_tasks` could not tell
@@ -132,15 +136,16 @@ def _changes_nodes(view: ServiceView) -> bool:
     if service.update_status.state or view.revision.number == 1 or not keeps_old_tasks(service):
         return False
     return any(
-        is_live(task) and view.spec_is_old(task.revision_id) for task in view.snapshot.tasks.of_service(service.id)
+        is_live(task) and view.is_revision_outdated(task.revision_id)
+        for task in view.snapshot.tasks.of_service(service.id)
     )
 
 
-def is_slot_monitored(view: ServiceView, slot: Slot) -> bool:
+def is_slot_tracked_by_update(view: ServiceView, slot: Slot) -> bool:
     """Whether an update is under way, and is either waiting for the slot or has seen it fail."""
     if view.service.update_status.state not in IN_PROGRESS:
         return False
-    found = _measure(view, view.service, active_update_config(view.service), [slot])
+    found = _measure_update(view, view.service, active_update_config(view.service), [slot])
     return bool(found.in_flight or found.watched or found.unfinished or found.failed)
 
 
@@ -154,47 +159,47 @@ def _advance_update(
         service.update_status.started_at.CopyFrom(now)
         changes = [*changes, Update(service)]
     config, total = active_update_config(service), len(slots) + len(view.idle)
-    progress = _measure(view, service, config, slots)
+    progress = _measure_update(view, service, config, slots)
     watch = watch_of(service)
     reason = update_failure(service, progress.failed, total) or (watch.verdict.failure if watch else "")
     reason = reason or service.update_status.alert_watch.verdict.failure
-    if not reason and (progress.dirty or progress.prepared):
-        reason = failure_of_peer(view, service)
+    if not reason and (progress.outdated or progress.prepared):
+        reason = update_failure_in_quorum(view, service)
     if reason and not is_rollback(service) and is_from_original(view.snapshot, view.revision.meta):
         return UpdateDecision(tuple(changes))  # it waits for `swarm resume`
     if reason:
         has_old_spec = _had_another_spec(view, service, slots)
-        failed = after_pod_failure(view, service, reason, has_old_spec=has_old_spec)
+        failed = apply_failure_action_to_pod(view, service, reason, has_old_spec=has_old_spec)
         partial = (
             [] if view.sidecars else undo_only_first_edit(view.snapshot, service, failed[0], view.now, view.new_id)
         )
         return UpdateDecision(tuple(partial or map(Update, failed)), has_failed=True)
-    wake_at = earliest([*progress.settling, view.watched_until])
-    if progress.dirty:
-        due = [slot for slot in progress.dirty if view.watched_until is None or not is_healthy(slot.newest)]
+    wake_at = earliest([*progress.settling, view.crash_watch_ends_at])
+    if progress.outdated:
+        due = [slot for slot in progress.outdated if view.crash_watch_ends_at is None or not is_healthy(slot.newest)]
         chosen = _slots_to_begin(view, _in_update_order(view, slots, due), progress, slots_at_once(service, total))
         if forms_quorum(view.snapshot, service):
             chosen = max(chosen, _slots_needed_for_majority(view, slots, due), key=len)
         for slot in chosen:
-            changes += begin_update(view, slot, current_update_order(view))
+            changes += begin_slot_update(view, slot, current_update_order(view))
         return UpdateDecision(tuple(changes), wake_at, frozenset(slot.key for slot in chosen))
     excused = progress.vacant if progress.vacant < total else 0
     is_under_way = progress.unfinished > excused or progress.in_flight > progress.delayed
-    if is_under_way or progress.watched or view.watched_until or nodes_keeping_old_tasks(view.snapshot, service):
+    if is_under_way or progress.watched or view.crash_watch_ends_at or nodes_keeping_old_tasks(view.snapshot, service):
         return UpdateDecision(tuple(changes), earliest([wake_at, *progress.watched]))
-    return _finish(view, service, changes)
+    return _finish_update(view, service, changes)
 
 
-def _finish(view: ServiceView, service: Service, changes: list[Change]) -> UpdateDecision:
+def _finish_update(view: ServiceView, service: Service, changes: list[Change]) -> UpdateDecision:
     """Completes an update that has replaced all tasks, once the stack's 5xx rates and alerts have passed it."""
     changed = copy_of(service)
-    deadline = earliest([_await_site_verdict(view, changed), await_verdict(view.snapshot, changed, view.now)])
+    deadline = earliest([_await_stack_error_rate_check(view, changed), await_verdict(view.snapshot, changed, view.now)])
     if deadline is None:
         mark_completed(changed, view.now)
     return UpdateDecision(tuple(changes) if changed == service else (Update(changed),), deadline)
 
 
-def _await_site_verdict(view: ServiceView, service: Service) -> float | None:
+def _await_stack_error_rate_check(view: ServiceView, service: Service) -> float | None:
     """Advances the check of the stack's 5xx rates after an update. It changes `service`, which must be a copy.
 
     Returns the wall-clock time until which to wait for the verdict, or None if the wait is over."""
@@ -207,7 +212,7 @@ def _await_site_verdict(view: ServiceView, service: Service) -> float | None:
     return deadline if deadline > view.now else None
 
 
-def _slots_to_begin(view: ServiceView, candidates: list[Slot], progress: _UpdateState, most: int) -> list[Slot]:
+def _slots_to_begin(view: ServiceView, candidates: list[Slot], progress: _UpdateProgress, most: int) -> list[Slot]:
     """The candidate slots whose update begins now, so that at most `most` slots are being updated.
 
     Broken slots may exceed that limit by the number of new tasks in READY, which may be waiting for them to serve again."""
@@ -216,37 +221,38 @@ def _slots_to_begin(view: ServiceView, candidates: list[Slot], progress: _Update
         return []
     if room > 0:
         return candidates[:room]
-    broken = [
-        slot for slot in candidates if is_stuck(slot.newest) and not any(serves(view, task) for task in slot.current)
-    ]
+    broken = [slot for slot in candidates if is_stuck(slot.newest) and not has_serving_task(view, slot)]
     return broken[: max(0, room + progress.prepared)]
 
 
-def _slots_needed_for_majority(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
+def _slots_needed_for_majority(view: ServiceView, slots: Sequence[Slot], outdated: Sequence[Slot]) -> list[Slot]:
     """The broken members of a quorum that must be repaired to regain a majority.
 
     They are updated together, because one alone may never become healthy."""
-    broken = [slot for slot in dirty if not any(serves(view, task) for task in slot.current)]
+    broken = [slot for slot in outdated if not has_serving_task(view, slot)]
     return broken[: max(0, majority_of(len(slots)) - (len(slots) - len(broken)))]
 
 
-def _in_update_order(view: ServiceView, slots: Sequence[Slot], dirty: Sequence[Slot]) -> list[Slot]:
+def _in_update_order(view: ServiceView, slots: Sequence[Slot], outdated: Sequence[Slot]) -> list[Slot]:
     """The outdated slots, in the order in which to update them.
 
     Slots that do not work come first. An ordered service replaces a healthy slot only while all others are healthy. A
     rollback does not wait for slots that fit no node."""
     if not view.service.spec.ordered:
-        return sorted(dirty, key=lambda slot: (is_healthy(slot.newest), slot.key))
-    highest_first = sorted(dirty, key=lambda slot: -slot.newest.slot)
+        return sorted(outdated, key=lambda slot: (is_healthy(slot.newest), slot.key))
+    highest_first = sorted(outdated, key=lambda slot: -slot.newest.slot)
     if all(
-        is_healthy(slot.newest) or (view.is_rolling_back and is_vacant(view, slot, in_rollback=True)) for slot in slots
+        is_healthy(slot.newest) or (view.is_rolling_back and is_slot_vacant(view, slot, in_rollback=True))
+        for slot in slots
     ):
         return highest_first
     return [slot for slot in highest_first if not is_healthy(slot.newest)]
 
 
-def _measure(view: ServiceState, service: Service, config: UpdateConfig, slots: Sequence[Slot]) -> _UpdateState:
-    progress = _UpdateState()
+def _measure_update(
+    view: ServiceState, service: Service, config: UpdateConfig, slots: Sequence[Slot]
+) -> _UpdateProgress:
+    progress = _UpdateProgress()
     began = seconds_of(service.update_status.started_at)
     delay = seconds_of(config.delay)
     for slot in slots:
@@ -254,32 +260,34 @@ def _measure(view: ServiceState, service: Service, config: UpdateConfig, slots: 
         if failure is not None:
             progress.failed.append(failure)
         newest = slot.newest
-        if view.is_dirty(newest):
-            if any(not view.is_dirty(task) for task in slot.older):
+        if view.is_outdated(newest):
+            if any(not view.is_outdated(task) for task in slot.older):
                 progress.unfinished += 1  # the update was reverted, and the newest task is being stopped
             else:
-                progress.dirty.append(slot)
+                progress.outdated.append(slot)
             continue
         if newest.meta.version and seconds_of(newest.meta.created_at) < began and not slot.older:
             continue  # this update did not change the slot
         if is_ended(newest):
-            if restart_at(newest, slot.tasks, view.policy_of(newest)) is not None and failure is None:
+            if restart_at(newest, slot.tasks, view.restart_policy_of(newest)) is not None and failure is None:
                 progress.unfinished += 1
-                progress.in_flight += _was_updated(view, slot) and is_retried(service, newest, slot.tasks)
+                progress.in_flight += _had_outdated_task(view, slot) and is_retried(service, newest, slot.tasks)
             continue
         if newest.status.state == TASK_STATE_RUNNING and newest.desired_state == TASK_STATE_RUNNING:
-            _count_running(view, service, slot, delay, progress)
+            _count_running_slot(view, service, slot, delay, progress)
         elif failure is None:  # the update does not wait for failed slots
             progress.unfinished += 1
             progress.unplaced += is_unplaceable(newest)
-            progress.vacant += is_vacant(view, slot, in_rollback=view.is_rolling_back)
+            progress.vacant += is_slot_vacant(view, slot, in_rollback=view.is_rolling_back)
             is_prepared = newest.status.state == newest.desired_state == TASK_STATE_READY or needs_old_address(newest)
-            progress.prepared += is_prepared and any(serves(view, task) for task in slot.older)
-            progress.in_flight += _was_updated(view, slot) and not is_unplaceable(newest)
+            progress.prepared += is_prepared and any(serves_on_live_node(view, task) for task in slot.older)
+            progress.in_flight += _had_outdated_task(view, slot) and not is_unplaceable(newest)
     return progress
 
 
-def _count_running(view: ServiceState, service: Service, slot: Slot, delay: float, progress: _UpdateState) -> None:
+def _count_running_slot(
+    view: ServiceState, service: Service, slot: Slot, delay: float, progress: _UpdateProgress
+) -> None:
     newest = slot.newest
     if is_unready(newest):
         if (until := unready_until(service, newest)) > view.now:
@@ -288,8 +296,8 @@ def _count_running(view: ServiceState, service: Service, slot: Slot, delay: floa
         return
     ran_since = seconds_of(newest.status.recorded_at)
     watched_until = monitor_period_ends_at(service, newest)
-    settled_at = max(ran_since + delay, watched_until if awaits_verdict(service, newest) else 0.0)
-    has_old_task = bool(slot.older) or delays_update(view, slot)
+    settled_at = max(ran_since + delay, watched_until if awaits_error_rate_check(service, newest) else 0.0)
+    has_old_task = bool(slot.older) or is_update_waiting_for_stop(view, slot)
     if has_old_task or settled_at > view.now:
         progress.in_flight += 1
         progress.delayed += not has_old_task and watched_until <= view.now
@@ -298,16 +306,16 @@ def _count_running(view: ServiceState, service: Service, slot: Slot, delay: floa
         progress.watched.append(watched_until)
 
 
-def _was_updated(view: ServiceState, slot: Slot) -> bool:
+def _had_outdated_task(view: ServiceState, slot: Slot) -> bool:
     """Whether the slot had a task with an old spec. It had none if scaling has just added it."""
-    return any(task.id != slot.newest.id and view.is_dirty(task) for task in slot.tasks)
+    return any(task.id != slot.newest.id and view.is_outdated(task) for task in slot.tasks)
 
 
 def update_failure_in_slots(view: ServiceState, slots: Sequence[Slot], total: int) -> str:
     """Describes the failed tasks in these slots, if they are enough to fail an update of `total` slots. Empty
     otherwise."""
     return update_failure(
-        view.service, _measure(view, view.service, active_update_config(view.service), slots).failed, total
+        view.service, _measure_update(view, view.service, active_update_config(view.service), slots).failed, total
     )
 
 
@@ -316,6 +324,6 @@ def _had_another_spec(view: ServiceView, service: Service, slots: Sequence[Slot]
     began = seconds_of(service.update_status.started_at)
     for slot in (*slots, *view.slots(view.idle)):
         found = [task for task in slot.tasks if seconds_of(task.meta.created_at) < began]
-        if found and view.spec_is_old(found[-1].revision_id):
+        if found and view.is_revision_outdated(found[-1].revision_id):
             return True
     return False

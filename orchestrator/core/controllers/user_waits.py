@@ -56,7 +56,7 @@ def _tasks_awaiting_user(snapshot: Snapshot, service: Service, now: float) -> li
     if not found or service.stopped or (revision := snapshot.revisions.get(service.revision_id)) is None:
         return []
     progress = measure(snapshot, service, service.update_status, now)
-    if len(progress.pending) + len(progress.arrived) > mode_of(service).desired(snapshot, service):
+    if len(progress.pending) + len(progress.arrived) > mode_of(service).desired_task_count(snapshot, service):
         return []  # the controller is about to drop slots
     state = ServiceState(snapshot, service, revision, now)
-    return [task for task in progress.pending if task.id in found and not state.is_dirty(task)]
+    return [task for task in progress.pending if task.id in found and not state.is_outdated(task)]

@@ -27,7 +27,7 @@ from orchestrator.core.queries.pods import listed_sidecars, pod_revision_of, sid
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.quorums import MemberId, forms_quorum, member_id
 from orchestrator.core.queries.tallies import NodeTally
-from orchestrator.core.scheduler.members import destinations
+from orchestrator.core.scheduler.members import destination_nodes
 from orchestrator.core.scheduler.node_cache import NodeCache
 from orchestrator.core.scheduler.reserve import node_with_usable_reserve, with_reserve_as_free
 from orchestrator.core.scheduler.yielding import tasks_to_preempt
@@ -56,13 +56,15 @@ class Assigner:
         self.demand = full_demand(self.snapshot, self.revision.service_id, self.revision.spec.task)
         service = self.snapshot.services.get(self.revision.service_id)
         has_quorum = service is not None and forms_quorum(self.snapshot, service)
-        self.places = destinations(self.snapshot, service) if service and has_quorum else {}
+        self.places = destination_nodes(self.snapshot, service) if service and has_quorum else {}
         self.places.update((id_, node_id) for id_, node_id in self.members.items() if id_ in self.places)
 
-    def wait(self, task: Task, reason: Waiting) -> Iterable[Change]:
+    def leave_pending(self, task: Task, reason: Waiting) -> Iterable[Change]:
         return set_waiting_reason(self.now, task, reason)
 
-    def try_node(self, task: Task, found: NodeTally, refusals: Refusals, *, has_data: bool = False) -> Change | None:
+    def try_assign_to_node(
+        self, task: Task, found: NodeTally, refusals: Refusals, *, has_data: bool = False
+    ) -> Change | None:
         """Assigns a task to a given node. If the node cannot run it, adds the reason to `refusals` and returns None."""
         if self._was_planned_with_main_task(task, found):
             return self.assign(task, found)
@@ -91,7 +93,7 @@ class Assigner:
 
         None if the task does not fit there."""
         if (leaving := self._predecessor_with_room(task, is_suitable)) is not None:
-            return self._take_over(task, self.tallies[leaving.node_id], leaving)
+            return self._assign_in_place_of_predecessor(task, self.tallies[leaving.node_id], leaving)
         found = self.tallies.get(node_with_usable_reserve(self.snapshot, task, self.demand.resources))
         if found is None or not is_suitable(found) or self._has_predecessor_on(task, found):
             return None
@@ -114,11 +116,11 @@ class Assigner:
             yields = bool(other.resources) and has_low_priority(self.snapshot, task.service_name)
             if (yields or task.desired_state != TASK_STATE_READY) and not is_live(other):
                 continue  # it is stopping already, and the task gets the place like any other
-            if self._fits_without(task, other, found):
+            if self._fits_after_stop_of(task, other, found):
                 return other
         return None
 
-    def _fits_without(self, task: Task, other: Task, found: NodeTally) -> bool:
+    def _fits_after_stop_of(self, task: Task, other: Task, found: NodeTally) -> bool:
         """Whether `task` would fit on the node after its predecessor `other` has stopped."""
         old = pod_revision_of(self.snapshot, other)
         if old is None:
@@ -144,7 +146,7 @@ class Assigner:
         sidecars = (sidecar_task(self.snapshot, id_, task) for id_ in listed_sidecars(self.snapshot, task))
         return [resource for each in (task, *sidecars) if each is not None for resource in each.resources]
 
-    def _take_over(self, task: Task, found: NodeTally, leaving: Task) -> Change:
+    def _assign_in_place_of_predecessor(self, task: Task, found: NodeTally, leaving: Task) -> Change:
         """Assigns a task to the node of its predecessor `leaving`, to start after the predecessor has stopped."""
         if task.desired_state == TASK_STATE_READY:
             return self.assign(task, found, leaving)
@@ -181,5 +183,5 @@ class Assigner:
         status.ClearField("remedy")
         status.at.CopyFrom(self.at)
         found.take(assigned, self.demand.resources, self.demand.avoid)
-        self.cache.changed(assigned.node_id, assigned.service_id)
+        self.cache.note_node_changed(assigned.node_id, assigned.service_id)
         return Update(assigned)

@@ -32,7 +32,7 @@ class _BlockedUpdate:
     old: list[Task] = field(default_factory=list)  # the tasks that they replace
 
 
-def break_deadlock(
+def break_update_deadlock(
     snapshot: Snapshot, pending: Iterable[Task], decided: Iterable[Change], cache: NodeCache
 ) -> list[Change]:
     """Stops old tasks if two updates cannot place their new tasks, because each avoids the other's old tasks.
@@ -83,7 +83,7 @@ def _blocking_tasks_by_node(snapshot: Snapshot, update: _BlockedUpdate, *, of: _
         is_avoided = old.service_name in tally_node(snapshot, node).conflicts(
             of.new.service_name, of.spec.placement.avoid
         )
-        if is_avoided and would_fit_without(snapshot, of.new, of.spec, node, old.revision_id):
+        if is_avoided and would_fit_without_revision(snapshot, of.new, of.spec, node, old.revision_id):
             yield [
                 each
                 for each in snapshot.tasks.on_node(node.id)
@@ -91,7 +91,7 @@ def _blocking_tasks_by_node(snapshot: Snapshot, update: _BlockedUpdate, *, of: _
             ]
 
 
-def would_fit_without(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node, revision_id: str) -> bool:
+def would_fit_without_revision(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node, revision_id: str) -> bool:
     """Whether `task` does not fit on the node now, but would if the tasks of this revision were gone."""
     demand, location = full_demand(snapshot, task.service_id, spec), locate(snapshot, task, spec)
     only_node = task.node_id or (location.node_id if location and location.is_required else "")

@@ -69,21 +69,21 @@ class RevisionGroup:
         self.placement = Placement(self.assigner, self.sharing, self.closed)
         self.wakes: list[float] = []  # when tasks no longer wait for their data
 
-    def place(self, tasks: Sequence[Task]) -> Iterable[Change]:
+    def place_tasks(self, tasks: Sequence[Task]) -> Iterable[Change]:
         """Assigns each task to a node, or writes into its status why it waits."""
         if not (self.spec.container.mounts or self.closed or any(map(self._depends_on_anonymous_volume, tasks))):
-            yield from self._place_all(tasks, may_have_data=False)
+            yield from self._place_near_data_or_anywhere(tasks, may_have_data=False)
             return
         others = []
         for task in tasks:  # one by one, because the first may choose the primary node of the others
             volumes = self._volumes_with_primary(task)
             if reason := self._why_task_must_wait(task, volumes):
-                yield from self.assigner.wait(task, reason)
+                yield from self.assigner.leave_pending(task, reason)
             elif volumes:
-                yield from self._place_with_primary(task, volumes)
+                yield from self._place_and_set_primary_node(task, volumes)
             else:
                 others.append(task)
-        yield from self._admit(others, self._place_all(others))
+        yield from self._veto_unsafe_assignments(others, self._place_near_data_or_anywhere(others))
 
     def _depends_on_anonymous_volume(self, task: Task) -> bool:
         return bool(anonymous.inherited_by_task(self.snapshot, task) or waits_for_last_write(self.snapshot, task))
@@ -113,9 +113,9 @@ class RevisionGroup:
             or why_not_on_primary(self.snapshot, task, [each for each in volumes if each.home.node_id])
         )
 
-    def _place_with_primary(self, task: Task, volumes: Sequence[Volume]) -> Iterable[Change]:
+    def _place_and_set_primary_node(self, task: Task, volumes: Sequence[Volume]) -> Iterable[Change]:
         """Places a task, and makes its node the primary of the volumes that have none."""
-        changes = list(self._admit([task], self._place_all([task])))
+        changes = list(self._veto_unsafe_assignments([task], self._place_near_data_or_anywhere([task])))
         assigned = (each.object for each in changes if isinstance(each, Update))
         node_id = next((obj.node_id for obj in assigned if isinstance(obj, Task)), "")
         for volume in volumes:
@@ -124,13 +124,13 @@ class RevisionGroup:
                 set_primary(self.snapshot, self.new_primaries[volume.id], node_id, self.now, keeps_own=True)
         return changes
 
-    def _place_all(self, tasks: Sequence[Task], *, may_have_data: bool = True) -> Iterable[Change]:
+    def _place_near_data_or_anywhere(self, tasks: Sequence[Task], *, may_have_data: bool = True) -> Iterable[Change]:
         """Assigns each task to a node, or lets it wait.
 
         Slots with data of their own come first, because the slots that share their volumes follow them."""
         free = []
         for task in sorted(tasks, key=lambda task: not task.node_id):
-            location = self._locate(task) if may_have_data else None
+            location = self._locate_data(task) if may_have_data else None
             if task.node_id and not (location and isinstance(location.data, Volume)):
                 yield from self._place_on_preassigned_node(task)
             elif location and not isinstance(location.data, SharedVolumes):
@@ -140,19 +140,21 @@ class RevisionGroup:
                 free.append(task)
         if (partner := self.snapshot.services.by_name(partner_of(self.spec))) is not None:
             for task in free:
-                yield from self.placement.place_beside(task, partner)
+                yield from self.placement.place_sidecar_beside(task, partner)
         elif self.sharing.linked.ids:
             for task in free:  # one by one, because the first may choose the node of the others
-                if not ((location := self._locate(task)) and (yield from self._assign_to_data_node(task, location))):
+                if not (
+                    (location := self._locate_data(task)) and (yield from self._assign_to_data_node(task, location))
+                ):
                     yield from self.placement.place_anywhere([task])
         else:
             yield from self.placement.place_anywhere(free)
 
-    def _locate(self, task: Task) -> Location | None:
-        shared_on = self._linked_nodes(task) if self.sharing.linked.ids else ()
+    def _locate_data(self, task: Task) -> Location | None:
+        shared_on = self._nodes_sharing_volumes(task) if self.sharing.linked.ids else ()
         return locate(self.snapshot, task, self.spec, self.now, new_primaries=self.new_primaries, shared_on=shared_on)
 
-    def _linked_nodes(self, task: Task) -> list[str]:
+    def _nodes_sharing_volumes(self, task: Task) -> list[str]:
         """The ids of the best nodes for a task that shares volumes with other services: the nodes where those run.
 
         Only nodes that meet the revision's constraints are chosen. But replicas that share their files wait for the
@@ -160,7 +162,10 @@ class RevisionGroup:
         linked, tallies, constraints = self.sharing.linked, self.cache.tallies, self.assigner.demand.constraints
         if (home := self.sharing.node_of_shared_files) and home not in self.snapshot.nodes:
             return [home]
-        ids = {linked.last_node, *(found.node.id for each in linked.ids for found in self.cache.nodes_with(each))}
+        ids = {
+            linked.last_node,
+            *(found.node.id for each in linked.ids for found in self.cache.nodes_with_service(each)),
+        }
         used = filter(linked.are_on, (tallies[node_id] for node_id in sorted(ids) if node_id in tallies))
         allowed = [found for found in used if all(each.allows(found.node) for each in constraints)]
         allowed.sort(key=lambda found: found.by_service.get(task.service_id, 0))
@@ -173,19 +178,19 @@ class RevisionGroup:
         if isinstance(location.data, SlotData | None) and (
             waiting := self._why_data_is_missing(task, location.node_id)
         ):
-            yield from self.assigner.wait(task, waiting)
+            yield from self.assigner.leave_pending(task, waiting)
             return True
         refusals = Refusals()
         for found in filter(None, map(self.cache.tallies.get, location.node_ids)):
-            if (assigned := self.assigner.try_node(task, found, refusals, has_data=True)) is not None:
+            if (assigned := self.assigner.try_assign_to_node(task, found, refusals, has_data=True)) is not None:
                 yield assigned
                 return True
         if location.is_required:
             reasons = (explain_one(reason, refusals, self.assigner.demand) for reason in refusals.counts)
-            yield from self.assigner.wait(task, self._wait_for(location, next(reasons, REMOVED)))
+            yield from self.assigner.leave_pending(task, self._wait_for_data_node(location, next(reasons, REMOVED)))
         return location.is_required
 
-    def _wait_for(self, location: Location, why: str) -> Waiting:
+    def _wait_for_data_node(self, location: Location, why: str) -> Waiting:
         self.wakes.append(location.awaited_until)
         return status_for_location(self.snapshot, self.spec, location, why)
 
@@ -193,19 +198,23 @@ class RevisionGroup:
         """Places a task whose node a global service or rebalancing has chosen."""
         found, refusals = self.cache.tallies.get(task.node_id), Refusals()
         if found is None:
-            return self.assigner.wait(task, Waiting("its node is no longer part of the swarm"))
+            return self.assigner.leave_pending(task, Waiting("its node is no longer part of the swarm"))
         if waiting := self._why_data_is_missing(task, task.node_id):
-            return self.assigner.wait(task, waiting)
-        if (assigned := self.assigner.try_node(task, found, refusals, has_data=leaves_files(self.spec))) is not None:
+            return self.assigner.leave_pending(task, waiting)
+        if (
+            assigned := self.assigner.try_assign_to_node(task, found, refusals, has_data=leaves_files(self.spec))
+        ) is not None:
             return [assigned]
-        return self.assigner.wait(task, Waiting(explain(refusals, self.assigner.demand), TASK_CAUSE_NO_SUITABLE_NODE))
+        return self.assigner.leave_pending(
+            task, Waiting(explain(refusals, self.assigner.demand), TASK_CAUSE_NO_SUITABLE_NODE)
+        )
 
     def _why_data_is_missing(self, task: Task, node_id: str) -> Waiting | None:
         node = self.snapshot.nodes[node_id]
         is_up = node.status.state == NODE_STATE_READY  # the remedies need the node
         return why_missing(self.snapshot, task, self.spec, node) if is_up else None
 
-    def _admit(self, tasks: Sequence[Task], changes: Iterable[Change]) -> Iterable[Change]:
+    def _veto_unsafe_assignments(self, tasks: Sequence[Task], changes: Iterable[Change]) -> Iterable[Change]:
         """Yields the changes, but leaves a task pending if it must not start or use its volumes on the chosen node."""
         waiting = {task.id: task for task in tasks}
         for change in changes:
@@ -217,7 +226,7 @@ class RevisionGroup:
                     or self._why_apart_from_anonymous_volumes(assigned)
                 ):
                     self.cache.touch(assigned.node_id)  # its tally has counted the task
-                    yield from self.assigner.wait(waiting[assigned.id], refusal)
+                    yield from self.assigner.leave_pending(waiting[assigned.id], refusal)
                     continue
                 directories = (each.data for each in directories_of(self.snapshot, assigned))
                 assigned.expected_directories.extend(each.name for each in directories if each.hostname)
@@ -228,5 +237,5 @@ class RevisionGroup:
         for location in awaited_anonymous(self.snapshot, assigned, self.now):
             if location.node_id != assigned.node_id:
                 why = f"is not {self.snapshot.nodes.name_of(assigned.node_id)}, where it must run"
-                return self._wait_for(location, why)
+                return self._wait_for_data_node(location, why)
         return None

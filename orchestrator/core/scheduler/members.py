@@ -2,8 +2,8 @@
 
 A *quorum* is a group of slots, its *members*, that works only while a majority is healthy, as in etcd.
 
-The scheduler, drains and rebalancing all rank nodes by `MemberCounts`. It is only a preference, so a member that has no node to
-itself still runs.
+The scheduler, drains and rebalancing all rank nodes by `QuorumMemberCounts`. It is only a preference, so a member
+that has no node to itself still runs.
 """
 
 from collections import Counter
@@ -28,13 +28,13 @@ def destination_of(snapshot: Snapshot, member: QuorumMember) -> str:
     return next((task.node_id for task in reversed(member.tasks) if is_live(task) and task.node_id), member.node_id)
 
 
-def destinations(snapshot: Snapshot, service: Service) -> dict[MemberId, str]:
+def destination_nodes(snapshot: Snapshot, service: Service) -> dict[MemberId, str]:
     """The id of the node where each slot of the service, and of its quorum's other services, will be after any move."""
     members = (member for peer in peers_of(snapshot, service) for member in members_in(snapshot, peer))
     return {member.id: destination_of(snapshot, member) for member in members}
 
 
-class MemberCounts:
+class QuorumMemberCounts:
     """Counts the members of a quorum on each node and in each zone, leaving out those in `without`."""
 
     def __init__(self, snapshot: Snapshot, places: Mapping[MemberId, str], without: Iterable[MemberId]) -> None:
@@ -42,7 +42,7 @@ class MemberCounts:
         self._nodes = Counter(node_id for id_, node_id in places.items() if id_ not in left_out)
         self._zones = Counter(filter(None, (zone_of(snapshot.nodes.get(id_)) for id_ in self._nodes.elements())))
 
-    def at(self, node: Node) -> tuple[int, int]:
+    def on_node_and_in_zone(self, node: Node) -> tuple[int, int]:
         """The number of members on the node, and in its zone. A node without a zone is its own zone."""
         return self._nodes[node.id], self._zones[zone_of(node)] or self._nodes[node.id]
 
@@ -54,8 +54,8 @@ def ranking_for_move(
 
     As for a new task, it prefers nodes without other members of the quorum, and then those with few of the service's
     replicas."""
-    places = destinations(snapshot, service)
-    crowds = MemberCounts(snapshot, places if forms_quorum(snapshot, service) else {}, leaving)
+    places = destination_nodes(snapshot, service)
+    crowds = QuorumMemberCounts(snapshot, places if forms_quorum(snapshot, service) else {}, leaving)
     replicas = (node_id for id_, node_id in places.items() if node_id and id_[0] == service.id and id_ not in leaving)
     spread = Spread(snapshot, service.spec.task.placement.spread, replicas)
-    return lambda node: [*crowds.at(node), *spread.crowding(node)]
+    return lambda node: [*crowds.on_node_and_in_zone(node), *spread.crowding(node)]

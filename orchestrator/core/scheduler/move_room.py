@@ -30,30 +30,32 @@ class MoveReservations:
     snapshot: Snapshot
     faults: Faults
 
-    def claims_against(self, tasks: Sequence[Task]) -> Iterator[Claim]:
+    def reservations_to_leave_free(self, tasks: Sequence[Task]) -> Iterator[Claim]:
         """Yields the resources that these tasks must leave free for tasks whose volumes are moving.
 
         If a task's own volumes have arrived, its reservation is dropped, so that it can use those resources."""
-        if not self._arrivals:
+        if not self._arriving_slots:
             return
         own = {task.id for task in tasks}
-        self._arrivals[:] = (each for each in self._arrivals if not (each.has_data and each.need.task.id in own))
-        can_wait = all(map(self._still_runs, tasks))
-        for each in self._arrivals:
+        self._arriving_slots[:] = (
+            each for each in self._arriving_slots if not (each.has_data and each.need.task.id in own)
+        )
+        can_wait = all(map(self._slot_still_runs, tasks))
+        for each in self._arriving_slots:
             if each.has_stopped or can_wait:
                 task, ports = each.need.task, list(port_keys(each.need.task.host_ports))
                 yield Claim(Task(id=task.id, node_id=each.node_id), each.need.demand.resources, ports, is_whole=True)
 
-    def _still_runs(self, successor: Task) -> bool:
+    def _slot_still_runs(self, successor: Task) -> bool:
         return any(is_live(task) and holds_node_resources(task) for task in tasks_of_slot(self.snapshot, successor))
 
     @cached_property
-    def _arrivals(self) -> list[Arrival]:
+    def _arriving_slots(self) -> list[Arrival]:
         with self.faults.guard(STEP):
-            return list(filter(self._may_run, arrivals(self.snapshot, Users(self.snapshot))))
+            return list(filter(self._can_target_run_task, arrivals(self.snapshot, Users(self.snapshot))))
         return []
 
-    def _may_run(self, arrival: Arrival) -> bool:
+    def _can_target_run_task(self, arrival: Arrival) -> bool:
         """Whether the target node can take the arriving task.
 
         The old task's constraints are ignored, because its successor may have others."""

@@ -26,7 +26,7 @@ SMALL = 1 / 8  # of all nodes; a service with tasks on more has a tree of its ow
 STEP = "the scheduler"
 
 
-class HeldClaim(NamedTuple):
+class HeldReservation(NamedTuple):
     """A reservation that is subtracted from a node's free resources at present, and the devices that it has got."""
 
     claim: Claim
@@ -50,33 +50,33 @@ class NodeCache:
         """Marks a node to be counted again, because it or one of its tasks has changed."""
         self._touched.add(node_id)
 
-    def touch_claims(self, snapshot: Snapshot, service_id: str) -> None:
+    def touch_nodes_with_exited_tasks(self, snapshot: Snapshot, service_id: str) -> None:
         """Marks the nodes with exited tasks of a changed service to be counted again.
 
         The service's spec decides whether an exited task's resources stay reserved for its successor."""
         self._touched.update(snapshot.tasks.nodes_with_exited(service_id))
 
-    def touch_decided(self, snapshot: Snapshot, changes: Iterable[Change]) -> None:
+    def touch_uncommitted_changes(self, snapshot: Snapshot, changes: Iterable[Change]) -> None:
         """Marks the nodes that a round's uncommitted changes affect to be counted again. `snapshot` lacks these
         changes."""
         for change in changes:
             kind, id_ = key_of_change(change)
             if kind is kinds.SERVICE:
-                self.touch_claims(snapshot, id_)
+                self.touch_nodes_with_exited_tasks(snapshot, id_)
             elif kind is kinds.TASK and not isinstance(change, Create | Update) and id_ in snapshot.tasks:
                 self.touch(snapshot.tasks[id_].node_id)  # a task that stops counts less
 
-    def effort(self, snapshot: Snapshot) -> int:
+    def estimate_recount_size(self, snapshot: Snapshot) -> int:
         """Roughly how much work it is to count the changed nodes again, in groups of similar tasks."""
-        return sum(len(snapshot.tasks.loads(node_id)) for node_id in self._uncounted(snapshot))
+        return sum(len(snapshot.tasks.loads(node_id)) for node_id in self._node_ids_to_recount(snapshot))
 
-    def _uncounted(self, snapshot: Snapshot) -> Iterable[str]:
+    def _node_ids_to_recount(self, snapshot: Snapshot) -> Iterable[str]:
         return self._touched if self.tallies else snapshot.nodes.ids()
 
-    def count(self, snapshot: Snapshot, faults: Faults = STRICT) -> None:
+    def recount_changed_nodes(self, snapshot: Snapshot, faults: Faults = STRICT) -> None:
         """Counts the tasks and free resources of each changed node again. A node that cannot be counted gets no
         tasks."""
-        for node_id in self._uncounted(snapshot):
+        for node_id in self._node_ids_to_recount(snapshot):
             node, old = snapshot.nodes.get(node_id), self.tallies.get(node_id)
             new = None
             with faults.guard(STEP, kinds.NODE, node_id):
@@ -90,7 +90,7 @@ class NodeCache:
                         del self._nodes_of[service_id]
             if new is not None:
                 self.tallies[node_id] = new
-            self.changed(node_id, *(new.by_service if new is not None else ()))
+            self.note_node_changed(node_id, *(new.by_service if new is not None else ()))
         self._touched = set()
 
     @contextmanager
@@ -105,7 +105,7 @@ class NodeCache:
             self._touched.update(self.tallies)
             raise
 
-    def changed(self, node_id: str, *service_ids: str) -> None:
+    def note_node_changed(self, node_id: str, *service_ids: str) -> None:
         """Records that the node's tasks or free resources have changed, and that it now has tasks of these services."""
         self.explanations.clear()
         if node_id in self.tallies:
@@ -115,40 +115,40 @@ class NodeCache:
         for _, outdated in self._trees.values():
             outdated.add(node_id)
 
-    def hold(self, claim: Claim) -> HeldClaim | None:
+    def hold_reservation(self, claim: Claim) -> HeldReservation | None:
         """Subtracts a reservation from its node's free resources. Returns None if the node is gone or lacks them."""
         found = self.tallies.get(claim.task.node_id)
         if found is None or (devices := found.hold(claim)) is None:
             return None
-        self.changed(found.node.id)
-        return HeldClaim(claim, devices)
+        self.note_node_changed(found.node.id)
+        return HeldReservation(claim, devices)
 
-    def release(self, hold: HeldClaim) -> None:
+    def release_reservation(self, hold: HeldReservation) -> None:
         node_id = hold.claim.task.node_id
         self.tallies[node_id].release(hold.claim, hold.devices)
-        self.changed(node_id)
+        self.note_node_changed(node_id)
 
     @contextmanager
-    def holding(self, claims: Iterable[Claim]) -> Iterator[None]:
+    def holding_reservations(self, claims: Iterable[Claim]) -> Iterator[None]:
         """Subtracts these reservations from their nodes' free resources for the duration of the `with` block."""
-        held = list(filter(None, map(self.hold, claims)))
+        held = list(filter(None, map(self.hold_reservation, claims)))
         try:
             yield
         finally:
             for hold in held:
-                self.release(hold)
+                self.release_reservation(hold)
 
-    def put(self, found: NodeTally) -> None:
+    def rerank_node(self, found: NodeTally) -> None:
         """Updates a changed node's position in the ranking of nodes that was used last."""
         tree, outdated = next(reversed(self._trees.values()))
-        tree.put(found)
+        tree.rank_node(found)
         outdated.discard(found.node.id)
 
-    def nodes_with(self, service_id: str) -> list[NodeTally]:
+    def nodes_with_service(self, service_id: str) -> list[NodeTally]:
         """The nodes with live tasks of the service."""
         return [self.tallies[node_id] for node_id in self._nodes_of.get(service_id, ())]
 
-    def tree(self, request: PlacementRequest, demand: Demand) -> SpreadTree:
+    def ranked_nodes(self, request: PlacementRequest, demand: Demand) -> SpreadTree:
         """The nodes that meet `demand`, ranked for the tasks of `request`. The result is valid until the next call."""
         revision = request.revision
         is_small = len(self._nodes_of.get(revision.service_id, ())) <= self.small * len(self.tallies)
@@ -171,6 +171,6 @@ class NodeCache:
             if found is None or demand.static_refusal(found.node, unread):
                 tree.remove(node_id)
             else:
-                tree.put(found)
+                tree.rank_node(found)
         outdated.clear()
         return tree

@@ -21,8 +21,13 @@ from orchestrator.core.queries.node_filters import Refusals, explain
 from orchestrator.core.queries.quorums import member_id
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.scheduler.assignment import Assigner
-from orchestrator.core.scheduler.members import MemberCounts
-from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes, failing_node
+from orchestrator.core.scheduler.members import QuorumMemberCounts
+from orchestrator.core.scheduler.spread import (
+    PlacementRequest,
+    SpreadTree,
+    node_where_slot_keeps_failing,
+    nodes_with_repeated_failures,
+)
 from orchestrator.core.scheduler.yielding import tasks_to_preempt
 from orchestrator.core.store import Change
 from orchestrator.core.store.decisions import Waiting
@@ -46,7 +51,7 @@ class Placement:
         for ports, alike in groupby(tasks, key=lambda task: tuple(port_keys(task.host_ports))):
             yield from self._place_with_same_ports(list(alike), ports)
 
-    def place_beside(self, task: Task, partner: Service) -> Iterable[Change]:
+    def place_sidecar_beside(self, task: Task, partner: Service) -> Iterable[Change]:
         """Assigns a sidecar that is not part of a pod to a node that runs the service `partner`.
 
         It prefers the node where the most tasks of `partner` lack this sidecar."""
@@ -55,30 +60,30 @@ class Placement:
             return found.by_revision.get(self.revision.id, 0) - found.by_service[partner.id], found.node.id
 
         refusals = Refusals()
-        for found in sorted(self.cache.nodes_with(partner.id), key=rank):
-            if (assigned := self.assigner.try_node(task, found, refusals)) is not None:
+        for found in sorted(self.cache.nodes_with_service(partner.id), key=rank):
+            if (assigned := self.assigner.try_assign_to_node(task, found, refusals)) is not None:
                 return [assigned]
         why = explain(refusals, self.demand) if refusals.counts else "no node has one"
-        return self.assigner.wait(task, Waiting(f"must run beside a task of {partner.spec.name}; {why}"))
+        return self.assigner.leave_pending(task, Waiting(f"must run beside a task of {partner.spec.name}; {why}"))
 
     def _place_with_same_ports(self, tasks: Sequence[Task], ports: tuple[PortKey, ...]) -> Iterable[Change]:
         """Assigns each task to the best node, or lets it wait. The tasks need the same host ports, and no particular node."""
         demand, unread, why_not = self.demand, Refusals(), self.cache.explanations
         retries = any(task.consecutive_failures for task in tasks)
-        avoided = avoided_nodes(self.snapshot, self.revision, self.assigner.now) if retries else {}
+        avoided = nodes_with_repeated_failures(self.snapshot, self.revision, self.assigner.now) if retries else {}
         avoided |= dict.fromkeys(self.closed, maxsize)  # a worker of the original is better than a wait
-        tree = self.cache.tree(PlacementRequest(self.revision, avoided, self.sharing, ports), demand)
+        tree = self.cache.ranked_nodes(PlacementRequest(self.revision, avoided, self.sharing, ports), demand)
         for task in tasks:
-            if self.assigner.places and (assigned := self._place_apart(task, tree.request)) is not None:
+            if self.assigner.places and (assigned := self._place_quorum_member(task, tree.request)) is not None:
                 yield assigned
                 continue
-            found = tree.best(
+            found = tree.best_node(
                 lambda each: demand.dynamic_refusal(each, tasks[0], unread) is not None,
-                last_resort=failing_node(self.snapshot, task),
+                last_resort=node_where_slot_keeps_failing(self.snapshot, task),
             )
             if found is not None:
                 yield self.assigner.assign(task, found)
-                self.cache.put(found)
+                self.cache.rerank_node(found)
                 continue
             assigned = self.assigner.assign_as_successor(
                 task, lambda each: not demand.static_refusal(each.node, unread)
@@ -90,30 +95,32 @@ class Placement:
                     self.assigner.displaced.update(tasks_to_preempt(self.snapshot, task, demand, self.tallies.values()))
                 key = self.revision.id, tuple(task.sidecars), ports, demand.version, demand.key
                 if key not in why_not:
-                    why_not[key] = self._explain(task)
-                yield from self.assigner.wait(task, Waiting(why_not[key], TASK_CAUSE_NO_SUITABLE_NODE))
+                    why_not[key] = self._why_no_node_fits(task)
+                yield from self.assigner.leave_pending(task, Waiting(why_not[key], TASK_CAUSE_NO_SUITABLE_NODE))
 
-    def _place_apart(self, task: Task, request: PlacementRequest) -> Change | None:
+    def _place_quorum_member(self, task: Task, request: PlacementRequest) -> Change | None:
         """Assigns a quorum's member to the best of the nodes with the fewest other members. None if no node can run
         it."""
-        crowds, unread = MemberCounts(self.snapshot, self.assigner.places, [member_id(task)]), Refusals()
-        tree, last_resort = SpreadTree(request), failing_node(self.snapshot, task)
+        crowds, unread = QuorumMemberCounts(self.snapshot, self.assigner.places, [member_id(task)]), Refusals()
+        tree, last_resort = SpreadTree(request), node_where_slot_keeps_failing(self.snapshot, task)
         suitable = [each for each in self.tallies.values() if not self.demand.static_refusal(each.node, unread)]
-        ranks = {each.node.id: (each.node.id == last_resort, crowds.at(each.node)) for each in suitable}
+        ranks = {
+            each.node.id: (each.node.id == last_resort, crowds.on_node_and_in_zone(each.node)) for each in suitable
+        }
         for rank in sorted(set(ranks.values())):
             alike = {node_id for node_id, each in ranks.items() if each == rank}
             for each in suitable:
-                tree.put(each)
-            if found := tree.best(partial(self._is_refused, task, alike)):
+                tree.rank_node(each)
+            if found := tree.best_node(partial(self._is_node_refused, task, alike)):
                 return self.assigner.assign(task, found)
-            if assigned := self.assigner.assign_as_successor(task, partial(_is_among, alike)):
+            if assigned := self.assigner.assign_as_successor(task, partial(_is_node_among, alike)):
                 return assigned
         return None
 
-    def _is_refused(self, task: Task, allowed: Collection[str], found: NodeTally) -> bool:
-        return not _is_among(allowed, found) or self.demand.dynamic_refusal(found, task, Refusals()) is not None
+    def _is_node_refused(self, task: Task, allowed: Collection[str], found: NodeTally) -> bool:
+        return not _is_node_among(allowed, found) or self.demand.dynamic_refusal(found, task, Refusals()) is not None
 
-    def _explain(self, task: Task) -> str:
+    def _why_no_node_fits(self, task: Task) -> str:
         """Why no node can run the task."""
         refusals = Refusals()
         for _, found in sorted(self.tallies.items()):
@@ -124,5 +131,5 @@ class Placement:
         return explain(refusals, self.demand)
 
 
-def _is_among(node_ids: Collection[str], found: NodeTally) -> bool:
+def _is_node_among(node_ids: Collection[str], found: NodeTally) -> bool:
     return found.node.id in node_ids

@@ -28,7 +28,7 @@ class RollbackReservations:
     snapshot: Snapshot
     faults: Faults
 
-    def claims_against(self, revision: ServiceRevision) -> Iterator[Claim]:
+    def reservations_to_leave_free(self, revision: ServiceRevision) -> Iterator[Claim]:
         """Yields the reservations for rollbacks that the tasks of this revision must leave free."""
         if self._freed_resources and self._rollback_unit_of(revision.spec) not in self._freed_resources:
             yield from (claim for _, claims in sorted(self._freed_resources.items()) for claim in claims)

@@ -44,13 +44,13 @@ AVOIDED_FROM = 3  # recent failures of a revision on a node before the node is a
 FAILURE_WINDOW = 300.0  # seconds for which a failure counts against its node
 
 
-def avoided_nodes(snapshot: Snapshot, revision: ServiceRevision, now: float) -> dict[str, int]:
+def nodes_with_repeated_failures(snapshot: Snapshot, revision: ServiceRevision, now: float) -> dict[str, int]:
     """The nodes on which the revision keeps failing, each with the number of its recent failures."""
     counts = snapshot.tasks.count_failures_by_node(revision.id, now - FAILURE_WINDOW, now)
     return {node_id: count for node_id, count in counts.items() if count >= AVOIDED_FROM}
 
 
-def failing_node(snapshot: Snapshot, task: Task) -> str:
+def node_where_slot_keeps_failing(snapshot: Snapshot, task: Task) -> str:
     """The node on which the last tasks of the slot have all failed. Empty if there is none."""
     if task.consecutive_failures < AVOIDED_FROM:
         return ""
@@ -74,16 +74,18 @@ class Spread:
     def __init__(self, snapshot: Snapshot, preferences: Sequence[str], node_ids: Iterable[str]) -> None:
         self._preferences = list(preferences)
         self._node_ids = list(node_ids)
-        self._paths = {id_: self._path(snapshot.nodes.get(id_) or Node(id=id_)) for id_ in set(self._node_ids)}
+        self._paths = {
+            id_: self._branches_down_to_node(snapshot.nodes.get(id_) or Node(id=id_)) for id_ in set(self._node_ids)
+        }
         self._tasks = Counter(branch for id_ in self._node_ids for branch in self._paths[id_])
 
-    def _path(self, node: Node) -> list[BranchKey]:
+    def _branches_down_to_node(self, node: Node) -> list[BranchKey]:
         branches = branches_of(node, self._preferences)
         return [*branches, (*(branches[-1] if branches else ()), node.id)]
 
     def crowding(self, node: Node) -> list[int]:
         """The numbers of tasks in the node's branches, and last on the node. The next task belongs where this is lowest."""
-        return [self._tasks[branch] for branch in self._path(node)]
+        return [self._tasks[branch] for branch in self._branches_down_to_node(node)]
 
     def most_crowded_first(self) -> list[int]:
         """The indexes of the tasks, in the order in which removing them keeps the rest most evenly spread.
@@ -104,7 +106,7 @@ class PlacementRequest(NamedTuple):
     """The revision of the tasks to place, and what else affects how nodes rank for them."""
 
     revision: ServiceRevision
-    avoided: Mapping[str, int]  # see `avoided_nodes`
+    avoided: Mapping[str, int]  # see `nodes_with_repeated_failures`
     companions: Companions
     ports: tuple[PortKey, ...] = ()  # of the host
 
@@ -128,7 +130,7 @@ class SpreadTree:
         self._root = _Branch()
         self._nodes: dict[str, tuple[NodeTally, int, list[_Branch]]] = {}  # with the tasks that it adds to its branches
 
-    def put(self, tally: NodeTally) -> None:
+    def rank_node(self, tally: NodeTally) -> None:
         revision, avoided, companions, _ = self.request
         node_id, tasks = tally.node.id, tally.by_service.get(revision.service_id, 0)
         self.remove(node_id)
@@ -167,19 +169,19 @@ class SpreadTree:
             for branch in path:
                 branch.tasks -= tasks
 
-    def best(self, refuses: Refuses, *, last_resort: str = "") -> NodeTally | None:
+    def best_node(self, refuses: Refuses, *, last_resort: str = "") -> NodeTally | None:
         """The best node that `refuses` does not reject, or None. A rejected node stays out until it is ranked again.
 
         The node `last_resort` is chosen only if no other is left."""
-        found = self._best_in(self._root, refuses)
+        found = self._best_node_in(self._root, refuses)
         if found is None or found.node.id != last_resort:
             return found
         self.remove(last_resort)
-        other = self._best_in(self._root, refuses)
-        self.put(found)
+        other = self._best_node_in(self._root, refuses)
+        self.rank_node(found)
         return other or found
 
-    def _best_in(self, branch: _Branch, refuses: Refuses) -> NodeTally | None:
+    def _best_node_in(self, branch: _Branch, refuses: Refuses) -> NodeTally | None:
         while branch.heap:
             node_id = branch.heap[0][-1]
             if branch.ranks.get(node_id) == branch.heap[0]:
@@ -190,6 +192,6 @@ class SpreadTree:
                 self.refused.add(node_id)
             heapq.heappop(branch.heap)
         for _, value in sorted((each.tasks, value) for value, each in branch.branches.items()):
-            if (found := self._best_in(branch.branches[value], refuses)) is not None:
+            if (found := self._best_node_in(branch.branches[value], refuses)) is not None:
                 return found
         return None

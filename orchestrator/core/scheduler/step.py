@@ -27,12 +27,12 @@ from orchestrator.core.queries.pods import planned_pod_revision
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.quorums import MemberId
 from orchestrator.core.scheduler.assignment import Assigner
-from orchestrator.core.scheduler.avoidance import break_deadlock
+from orchestrator.core.scheduler.avoidance import break_update_deadlock
 from orchestrator.core.scheduler.group import RevisionGroup
 from orchestrator.core.scheduler.move_room import MoveReservations
 from orchestrator.core.scheduler.node_cache import STEP, NodeCache
 from orchestrator.core.scheduler.rollback_room import RollbackReservations
-from orchestrator.core.scheduler.successors import Groups, Successors
+from orchestrator.core.scheduler.successors import Groups, SuccessorReservations
 from orchestrator.core.store import Change, Decision, SetDesiredState, SetTaskStatus, Snapshot, Update, kinds
 from orchestrator.core.store.changes import key_of_change
 from orchestrator.core.store.faults import STRICT, Faults
@@ -56,7 +56,7 @@ def step(
         return Decision()
     groups = _group_by_revision(snapshot, waiting, faults)
     cache = cache or NodeCache()
-    cache.count(snapshot, faults)
+    cache.recount_changed_nodes(snapshot, faults)
     changes: list[Change] = []
     sharing: Mapping[str, Companions] = {}
     with faults.guard(STEP):  # otherwise each group looks for its own
@@ -66,21 +66,23 @@ def step(
     members: dict[MemberId, str] = {}
     tried: set[str] = set()  # no task may stop for one whose placement raised an exception
     wakes: list[float] = []
-    successors, rollback_room = Successors(snapshot, cache), RollbackReservations(snapshot, faults)
+    successors, rollback_room = SuccessorReservations(snapshot, cache), RollbackReservations(snapshot, faults)
     writers, move_room = OldWriters(snapshot), MoveReservations(snapshot, faults)
-    early = successors.hold_claims(groups, faults)
+    early = successors.reserve_for_successors(groups, faults)
     for turn, (revision, alike) in enumerate((*early, *groups)):
         if not (tasks := [task for task in alike if task.id not in tried]):
             continue
         with faults.guard(STEP, kinds.SERVICE, revision.service_id), cache.recount_on_error():
-            successors.release_claims(tasks)
+            successors.release_reservations(tasks)
             shared = (sharing or companions(snapshot, [revision]))[revision.id]
             assigner = Assigner(snapshot, revision, cache, now, members)
             group = RevisionGroup(assigner, shared, dict(new_primaries), writers)
             needs_room = revision.spec.task.reservations.ByteSize() or any(task.host_ports for task in tasks)
-            closed = chain(rollback_room.claims_against(revision), move_room.claims_against(tasks))
-            with cache.holding(closed if needs_room and turn >= len(early) else ()):
-                decided = list(group.place(tasks))
+            closed = chain(
+                rollback_room.reservations_to_leave_free(revision), move_room.reservations_to_leave_free(tasks)
+            )
+            with cache.holding_reservations(closed if needs_room and turn >= len(early) else ()):
+                decided = list(group.place_tasks(tasks))
             if turn < len(early) and successors.held:  # those that wait try again when the other claims have ended
                 decided = [change for change in decided if not isinstance(change, SetTaskStatus)]
                 tried.update(id_ for _, id_ in map(key_of_change, decided))
@@ -93,7 +95,7 @@ def step(
     changes += (SetDesiredState(id_, TASK_STATE_SHUTDOWN) for id_ in sorted(displaced))
     changes += map(Update, new_primaries.values())
     with faults.guard(STEP):
-        changes += list(break_deadlock(snapshot, [task for task in waiting if task.id in tried], changes, cache))
+        changes += list(break_update_deadlock(snapshot, [task for task in waiting if task.id in tried], changes, cache))
     return Decision(tuple(changes), min(filter(isfinite, wakes), default=None))
 
 

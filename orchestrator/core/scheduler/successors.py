@@ -11,7 +11,7 @@ from swarm.v1.types_pb2 import ServiceRevision, Task
 
 from orchestrator.core.queries.claims import Claim, claim_for_successor, claim_order
 from orchestrator.core.queries.node_filters import Refusals, full_demand
-from orchestrator.core.scheduler.node_cache import STEP, HeldClaim, NodeCache
+from orchestrator.core.scheduler.node_cache import STEP, HeldReservation, NodeCache
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.faults import Faults
 
@@ -19,14 +19,14 @@ type Groups = Sequence[tuple[ServiceRevision, list[Task]]]
 
 
 @dataclass
-class Successors:
+class SuccessorReservations:
     """Reserves the resources of exited tasks for the tasks that replace them, during one step of the scheduler."""
 
     snapshot: Snapshot
     cache: NodeCache
-    held: dict[str, HeldClaim] = field(default_factory=dict)  # by the id of the successor
+    held: dict[str, HeldReservation] = field(default_factory=dict)  # by the id of the successor
 
-    def hold_claims(self, groups: Groups, faults: Faults) -> Groups:
+    def reserve_for_successors(self, groups: Groups, faults: Faults) -> Groups:
         """Reserves the resources of each slot's exited task for its successor, and returns the tasks to place first.
 
         These are the successors, and also sidecars, because nothing reserves the resources that were planned for a
@@ -34,16 +34,16 @@ class Successors:
         claims: dict[str, Claim] = {}
         for revision, tasks in groups:
             with faults.guard(STEP, kinds.SERVICE, revision.service_id):
-                claims |= self._usable_claims(revision, tasks)
+                claims |= self._usable_reservations(revision, tasks)
         for task_id, claim in sorted(claims.items(), key=lambda item: claim_order(item[1])):
-            if hold := self.cache.hold(claim):
+            if hold := self.cache.hold_reservation(claim):
                 self.held[task_id] = hold
                 self.cache.touch(claim.task.node_id)  # the next step begins without it
         if not self.held:
             return []
         return [(whole, [each for each in tasks if each.id in self.held or each.partner_id]) for whole, tasks in groups]
 
-    def _usable_claims(self, revision: ServiceRevision, tasks: Iterable[Task]) -> dict[str, Claim]:
+    def _usable_reservations(self, revision: ServiceRevision, tasks: Iterable[Task]) -> dict[str, Claim]:
         """The reservations of these tasks, by task id, except those on nodes that can no longer run them."""
         claims = {task.id: claim for task in tasks if (claim := claim_for_successor(self.snapshot, task))}
         if not claims:
@@ -56,10 +56,10 @@ class Successors:
             and not demand.static_refusal(found.node, Refusals(), has_data=True)
         }
 
-    def release_claims(self, tasks: Iterable[Task]) -> None:
+    def release_reservations(self, tasks: Iterable[Task]) -> None:
         """Frees the resources that are reserved for these tasks, just before they are placed.
 
         A pod's reservation stays until its old sidecars have stopped."""
         for task in tasks:
             if task.id in self.held and self.held[task.id].claim.is_whole:
-                self.cache.release(self.held.pop(task.id))
+                self.cache.release_reservation(self.held.pop(task.id))

@@ -7,7 +7,7 @@ from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Node, Service, ServiceRevision
 
 from orchestrator.core.queries.node_filters import Refusals, explain_one, full_demand
 from orchestrator.core.queries.tallies import NodeTally, tally_node
-from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes
+from orchestrator.core.scheduler.spread import PlacementRequest, SpreadTree, nodes_with_repeated_failures
 from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.companions import companions
 
@@ -56,9 +56,11 @@ def _best_node(
 ) -> NodeTally | None:
     tree = SpreadTree(
         PlacementRequest(
-            revision, avoided_nodes(snapshot, revision, now), companions(snapshot, [revision])[revision.id]
+            revision,
+            nodes_with_repeated_failures(snapshot, revision, now),
+            companions(snapshot, [revision])[revision.id],
         )
     )
     for found in suitable:
-        tree.put(found)
-    return tree.best(lambda _: False)
+        tree.rank_node(found)
+    return tree.best_node(lambda _: False)

@@ -173,7 +173,7 @@ def test_a_node_that_cannot_be_counted_gets_no_tasks(monkeypatch: pytest.MonkeyP
     [
         (core, "keep_mesh"),
         (core, "reap_versions"),
-        (core, "renew_limits"),
+        (core, "update_team_limits"),
         (core.VolumePrimaries, "step"),
         (core.ImageHolders, "step"),
     ],

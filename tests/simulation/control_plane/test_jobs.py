@@ -367,7 +367,7 @@ def test_a_leader_that_does_not_store_what_it_decided_is_found(monkeypatch: pyte
     ("name", "wrong"),
     [
         # Only the task that is wanted counts, not one that completed while it was being stopped.
-        ("_is_done", lambda self, slot: bool(slot.current) and self.has_arrived(slot.newest)),
+        ("_is_slot_done", lambda self, slot: bool(slot.current) and self.has_reached_goal(slot.newest)),
         ("max_concurrent", lambda self, service: 100),
     ],
 )

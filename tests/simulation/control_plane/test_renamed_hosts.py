@@ -42,7 +42,7 @@ def test_its_task_stays_until_a_new_constraint_names_another_node(is_global: boo
     rename(world, "n1", "north")
     service = world.snapshot.services[web]
     assert [each.id for each in world.tasks(web)] == [each.id for each in world.serving(web)] == [task.id]
-    assert mode_of(service).desired(world.snapshot, service) == 1
+    assert mode_of(service).desired_task_count(world.snapshot, service) == 1
     constrain(world, web, "node.hostname==north")
     assert [each.id for each in world.serving(web)] == [task.id]
     constrain(world, web, "node.hostname!=north")

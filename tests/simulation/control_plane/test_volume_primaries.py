@@ -258,7 +258,7 @@ def test_a_leader_that_counts_the_grace_period_as_waiting_is_noticed(monkeypatch
     def since_leaving(self, volume: Volume, steady: float) -> float:
         return self._leaving.elapsed(volume.id, volume.home.leaving_since.seconds or None, steady)
 
-    monkeypatch.setattr(primaries.VolumePrimaries, "_waited", since_leaving)
+    monkeypatch.setattr(primaries.VolumePrimaries, "_seconds_since_leaving", since_leaving)
     monkeypatch.setattr(failover, "failover_time", lambda *_: 0.0)
     with pytest.raises(AssertionError, match="use the volume at once"):
         for seed in range(12):
@@ -376,7 +376,7 @@ def test_a_leader_that_does_not_restart_the_wait_is_noticed(monkeypatch: pytest.
         primary = volume.home
         return min(steady - seconds_of(primary.leaving_since), 500.0) if primary.HasField("leaving_since") else 0.0
 
-    monkeypatch.setattr(primaries.VolumePrimaries, "_waited", since_written)
+    monkeypatch.setattr(primaries.VolumePrimaries, "_seconds_since_leaving", since_written)
     with pytest.raises(AssertionError, match="use the volume at once"):
         for seed in range(60):
             live(seed)

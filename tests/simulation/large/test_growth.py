@@ -213,7 +213,7 @@ def test_a_round_with_many_small_services_leaves_the_event_loop() -> None:
     leader = CountedLeader()
     leader.release(stack_of(100, pair))
     leader.submit(stack_of(100, pair, "B"))
-    while leader.core.effort(leader.snapshot, leader.now) < LARGE:
+    while leader.core.estimate_round_size(leader.snapshot, leader.now) < LARGE:
         release = leader.snapshot.releases.of_stack("shop")[-1]
         assert leader.commit(*advance(leader.snapshot, release=release, now=leader.now, ids=leader.ids).commits)
 

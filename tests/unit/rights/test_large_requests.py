@@ -160,7 +160,7 @@ def test_a_thread_decides_the_round_for_a_few_large_services() -> None:
     core = ControlCore(id_source())
     snapshot = Snapshot().with_changes(Create(types.Service(id=each, spec=service(each, 1000))) for each in "abcdefgh")
     core.touch_all(snapshot)
-    assert core.effort(snapshot, -1.0) >= LARGE
+    assert core.estimate_round_size(snapshot, -1.0) >= LARGE
 
 
 @pytest.mark.parametrize(("count", "is_on_loop"), [(1, True), (8, False)])

@@ -9,14 +9,14 @@ from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.controllers.modes.global_mode import Global
 from orchestrator.core.controllers.modes.jobs import GlobalJob, ReplicatedJob
-from orchestrator.core.controllers.modes.mode import Mode, Unknown
+from orchestrator.core.controllers.modes.mode import Mode, UnknownMode
 from orchestrator.core.controllers.modes.replicated import Replicated
 from orchestrator.core.controllers.modes.stopped import Stopped
 
 __all__ = ["Mode", "mode_of"]
 
 _MODES: dict[str, Mode] = {
-    mode.name: mode for mode in (Replicated(), Global(), ReplicatedJob(), GlobalJob(), Unknown())
+    mode.name: mode for mode in (Replicated(), Global(), ReplicatedJob(), GlobalJob(), UnknownMode())
 }
 _STOPPED = Stopped()
 

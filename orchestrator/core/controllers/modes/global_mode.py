@@ -29,8 +29,8 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.disruption import Disruptions
-from orchestrator.core.controllers.modes.mode import Arrangement, Mode
-from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
+from orchestrator.core.controllers.modes.mode import Mode, SlotArrangement
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop_task
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.queries.renamed_hosts import may_keep_task
 from orchestrator.core.queries.team_rules import constraints_of
@@ -47,14 +47,14 @@ class Global(Mode):
     name = "global"
     follows_nodes = True
 
-    def desired(self, snapshot: Snapshot, service: Service) -> int:
+    def desired_task_count(self, snapshot: Snapshot, service: Service) -> int:
         active, paused = _count_suitable_nodes(snapshot, service)
         suitable = active + sum(any(map(is_wanted, tasks)) for _, tasks in snapshot.tasks.slots(service.id, paused))
         if any(parse_constraint(text).key == HOST_NAME for text in constraints_of(snapshot, service.spec)):
-            suitable += _count_ready(snapshot, _renamed_nodes(snapshot, service))
-        return suitable or _count_ready(snapshot, nodes_keeping_old_tasks(snapshot, service))
+            suitable += _count_ready_nodes(snapshot, _renamed_nodes(snapshot, service))
+        return suitable or _count_ready_nodes(snapshot, nodes_keeping_old_tasks(snapshot, service))
 
-    def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
+    def arrange_slots(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
         nodes = view.snapshot.nodes
         changed = nodes if view.keys is None else [nodes[str(key)] for key in view.keys if key in nodes]
         allowed = _allowed_nodes(view.snapshot, changed, view.service.spec)
@@ -67,11 +67,11 @@ class Global(Mode):
             else ()
         )
         changes = _stop_slots(view, [slot for slot in excluded if slot.key not in kept])
-        running = {node_id for node_id, node in sorted(allowed.items()) if _should_run(node, used)}
+        running = {node_id for node_id, node in sorted(allowed.items()) if _should_node_have_task(node, used)}
         changes += [view.new_task(node_id, opens_slot=True) for node_id in sorted(running - used - leaving)]
-        return Arrangement(changes, [slot for slot in slots if slot.current and slot.key in running])
+        return SlotArrangement(changes, [slot for slot in slots if slot.current and slot.key in running])
 
-    def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
+    def arrange_slots_while_waiting(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
         """While the service waits for a dependency, keeps its slots on ready nodes, and empties removed or drained ones.
 
         A task on a node that is gone, drained or down gets no successor, which would be on the same node."""
@@ -82,10 +82,10 @@ class Global(Mode):
                 go.append(slot)
             elif node.status.state == NODE_STATE_READY:
                 stay.append(slot)
-        return Arrangement(_stop_slots(view, go), stay)
+        return SlotArrangement(_stop_slots(view, go), stay)
 
 
-def _count_ready(snapshot: Snapshot, node_ids: Iterable[str]) -> int:
+def _count_ready_nodes(snapshot: Snapshot, node_ids: Iterable[str]) -> int:
     return sum(snapshot.nodes[id_].status.state == NODE_STATE_READY for id_ in node_ids)
 
 
@@ -94,11 +94,11 @@ def _stop_slots(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
     disruptions = Disruptions(view, view.keys, view.idle)
     has_quorum = forms_quorum(view.snapshot, view.service)
     return [
-        stop(task)
+        stop_task(task)
         for slot in slots
         for task in slot.current
         if view.node_condition(task) is not NodeCondition.DRAINING
-        or (disruptions.take(task) if has_quorum else not disruptions.holding(task))
+        or (disruptions.try_stop_task(task) if has_quorum else not disruptions.blocking_slots(task))
     ]
 
 
@@ -172,7 +172,7 @@ def _is_excluded_by_update(state: ServiceState, task: Task) -> bool:
 def nodes_to_run_on(snapshot: Snapshot, service: Service, used: Collection[SlotKey]) -> list[str]:
     """The ids of the nodes that should have a task now. `used` contains the nodes that have one."""
     allowed = _allowed_nodes(snapshot, snapshot.nodes, service.spec)
-    return sorted(node_id for node_id, node in allowed.items() if _should_run(node, used))
+    return sorted(node_id for node_id, node in allowed.items() if _should_node_have_task(node, used))
 
 
 def _count_suitable_nodes(snapshot: Snapshot, service: Service) -> tuple[int, list[str]]:
@@ -210,6 +210,6 @@ def _is_drained_or_has_left(node: Node) -> bool:
     return node.spec.availability == AVAILABILITY_DRAIN or has_left(node)
 
 
-def _should_run(node: Node, used: Collection[SlotKey]) -> bool:
+def _should_node_have_task(node: Node, used: Collection[SlotKey]) -> bool:
     """Whether a suitable node should have a task now. `used` contains the nodes that have one."""
     return node.status.state == NODE_STATE_READY and (node.spec.availability != AVAILABILITY_PAUSE or node.id in used)

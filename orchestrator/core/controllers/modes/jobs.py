@@ -14,8 +14,8 @@ from swarm.specs.scheduling.modes import replicas_of
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_COMPLETE, UPDATE_ORDER_STOP_FIRST, JobRun, Service, Task
 
 from orchestrator.core.controllers.modes.global_mode import nodes_to_run_on
-from orchestrator.core.controllers.modes.mode import Arrangement, Mode
-from orchestrator.core.controllers.outages import is_lost_for_good
+from orchestrator.core.controllers.modes.mode import Mode, SlotArrangement
+from orchestrator.core.controllers.outages import is_job_task_lost_for_good
 from orchestrator.core.controllers.reaper import history_limit
 from orchestrator.core.controllers.runs import (
     advance_runs,
@@ -25,15 +25,15 @@ from orchestrator.core.controllers.runs import (
     last_run,
     open_runs,
 )
-from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
-from orchestrator.core.controllers.slots import begin_update
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop_task
+from orchestrator.core.controllers.slots import begin_slot_update
 from orchestrator.core.queries.restarts import exited_by_itself, restart_at
 from orchestrator.core.store import Change, Snapshot, Update
 from orchestrator.core.store.states import is_confirmed_stopped, is_ended
 
 MAX_ACTIVE = 2000  # tasks of a run at the same time, unless the job sets a limit
 
-Place = int | str  # a slot's number, or its node
+JobSlotId = int | str  # a slot's number, or its node
 
 
 class JobMode(Mode):
@@ -43,7 +43,7 @@ class JobMode(Mode):
     skips_idle_slots = False
 
     @abstractmethod
-    def places(self, snapshot: Snapshot, service: Service, used: Collection[Place]) -> list[Place]:
+    def wanted_slots(self, snapshot: Snapshot, service: Service, used: Collection[JobSlotId]) -> list[JobSlotId]:
         """The slots that an unfinished run of the job should have, as slot numbers or node ids.
 
         `used` contains the slots that have tasks."""
@@ -52,13 +52,13 @@ class JobMode(Mode):
         """How many tasks of a run may be active at the same time."""
         return MAX_ACTIVE
 
-    def has_arrived(self, task: Task) -> bool:
+    def has_reached_goal(self, task: Task) -> bool:
         return task.status.state == TASK_STATE_COMPLETE
 
-    def completed(self, snapshot: Snapshot, service: Service) -> int:
-        return sum(any(map(self.has_arrived, tasks)) for tasks in slots_of_last_run(snapshot, service).values())
+    def completed_task_count(self, snapshot: Snapshot, service: Service) -> int:
+        return sum(any(map(self.has_reached_goal, tasks)) for tasks in slots_of_last_run(snapshot, service).values())
 
-    def awaited(self, state: ServiceState, slots: Sequence[Slot]) -> Sequence[Slot] | None:
+    def awaited_slots(self, state: ServiceState, slots: Sequence[Slot]) -> Sequence[Slot] | None:
         last = last_run(state.service)
         if is_scheduled(state.service) and not is_run_requested(state):
             is_manual = last is not None and not last.HasField("planned_at")
@@ -66,55 +66,57 @@ class JobMode(Mode):
                 return None
         ours = [slot for slot in slots if _belongs_to_last_run(state.service, slot.tasks[0])]
         done = [
-            Slot(slot.key, slot.tasks, current=[next(filter(self.has_arrived, slot.tasks))])
+            Slot(slot.key, slot.tasks, current=[next(filter(self.has_reached_goal, slot.tasks))])
             for slot in ours
-            if self._is_done(slot)
+            if self._is_slot_done(slot)
         ]
-        undone = [slot for slot in ours if slot.current and not self._is_done(slot)]
-        lost = [slot for slot in undone if is_lost_for_good(state, slot)]
-        others = [slot for slot in undone if not is_lost_for_good(state, slot)]
-        return [*done, *lost, *(super().awaited(state, others) or ())]
+        undone = [slot for slot in ours if slot.current and not self._is_slot_done(slot)]
+        lost = [slot for slot in undone if is_job_task_lost_for_good(state, slot)]
+        others = [slot for slot in undone if not is_job_task_lost_for_good(state, slot)]
+        return [*done, *lost, *(super().awaited_slots(state, others) or ())]
 
-    def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        by_run: dict[int, dict[Place, Slot]] = defaultdict(dict)
+    def arrange_slots(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
+        by_run: dict[int, dict[JobSlotId, Slot]] = defaultdict(dict)
         for slot in slots:
-            by_run[slot.tasks[0].run][place_of(slot.tasks[0])] = slot
+            by_run[slot.tasks[0].run][job_slot_id(slot.tasks[0])] = slot
         ended = {
-            run.number: not run.timed_out and self._is_complete(view, by_run[run.number])
+            run.number: not run.timed_out and self._is_run_complete(view, by_run[run.number])
             for run in open_runs(view.service)
-            if self._has_ended(view, run, by_run[run.number])
+            if self._has_run_ended(view, run, by_run[run.number])
         }
         service, wake_at = advance_runs(view, ended, history_limit(view.snapshot))
         changes: list[Change] = [Update(service)] if service != view.service else []
         stay: list[Slot] = []
         for run in open_runs(service):
-            changes += self._advance(view, run, by_run[run.number], stay)
+            changes += self._advance_run(view, run, by_run[run.number], stay)
         kept = {run.number for run in service.runs if not run.replaced}
         listed = {run.number for run in service.runs}
         for number, found in by_run.items():
             if number not in kept:  # also release the finished tasks of unlisted runs, so that the reaper removes them
                 changes += _stop_tasks(found.values(), also_ended=number not in listed)
-        return Arrangement(changes, stay, wake_at)
+        return SlotArrangement(changes, stay, wake_at)
 
-    def _advance(self, view: ServiceView, run: JobRun, slots: dict[Place, Slot], stay: list[Slot]) -> Iterator[Change]:
+    def _advance_run(
+        self, view: ServiceView, run: JobRun, slots: dict[JobSlotId, Slot], stay: list[Slot]
+    ) -> Iterator[Change]:
         """Stops surplus tasks, creates missing ones, and adds the active slots to `stay`."""
         if run.timed_out:
             yield from _stop_tasks(slots.values())
             return
-        places = self.places(view.snapshot, view.service, slots)
+        places = self.wanted_slots(view.snapshot, view.service, slots)
         under_way = 0
-        missing: list[Place] = []
+        missing: list[JobSlotId] = []
         for place in places:
             slot = slots.get(place)
             if slot is None:
                 missing.append(place)
-            elif self._is_done(slot):
+            elif self._is_slot_done(slot):
                 yield from _stop_tasks([slot])  # stop a successor that is no longer needed
             elif not slot.current:
                 missing += [] if slot.leaving else [place]
-            elif slot.newest.status.state < TASK_STATE_ASSIGNED and view.spec_is_old(slot.newest.revision_id):
+            elif slot.newest.status.state < TASK_STATE_ASSIGNED and view.is_revision_outdated(slot.newest.revision_id):
                 under_way += 1
-                yield from begin_update(view, slot, UPDATE_ORDER_STOP_FIRST)  # the change may let it start
+                yield from begin_slot_update(view, slot, UPDATE_ORDER_STOP_FIRST)  # the change may let it start
             elif not _has_failed_for_good(view, slot):
                 under_way += 1
                 stay.append(slot)
@@ -126,34 +128,34 @@ class JobMode(Mode):
         for place in missing[: max(0, min(self.max_concurrent(view.service) - under_way, MAX_ACTIVE))]:
             yield view.new_task((run.number, place), opens_slot=True)
 
-    def _has_ended(self, view: ServiceView, run: JobRun, slots: dict[Place, Slot]) -> bool:
+    def _has_run_ended(self, view: ServiceView, run: JobRun, slots: dict[JobSlotId, Slot]) -> bool:
         if run.timed_out:
             tasks = (task for slot in slots.values() for task in slot.tasks)
             return all(is_confirmed_stopped(task) or view.node_condition(task) is NodeCondition.LOST for task in tasks)
-        places = self.places(view.snapshot, view.service, slots)
+        places = self.wanted_slots(view.snapshot, view.service, slots)
         if not places:
             return not self.follows_nodes  # a global job waits for the first suitable node
         return all(
-            place in slots and (self._is_done(slots[place]) or _has_failed_for_good(view, slots[place]))
+            place in slots and (self._is_slot_done(slots[place]) or _has_failed_for_good(view, slots[place]))
             for place in places
         )
 
-    def _is_complete(self, view: ServiceView, slots: dict[Place, Slot]) -> bool:
-        places = self.places(view.snapshot, view.service, slots)
-        return all(place in slots and self._is_done(slots[place]) for place in places)
+    def _is_run_complete(self, view: ServiceView, slots: dict[JobSlotId, Slot]) -> bool:
+        places = self.wanted_slots(view.snapshot, view.service, slots)
+        return all(place in slots and self._is_slot_done(slots[place]) for place in places)
 
-    def _is_done(self, slot: Slot) -> bool:
-        return any(map(self.has_arrived, slot.tasks))
+    def _is_slot_done(self, slot: Slot) -> bool:
+        return any(map(self.has_reached_goal, slot.tasks))
 
 
 class ReplicatedJob(JobMode):
     name = "replicated-job"
 
-    def desired(self, snapshot: Snapshot, service: Service) -> int:
+    def desired_task_count(self, snapshot: Snapshot, service: Service) -> int:
         return 0 if is_skipped(snapshot, service) else service.spec.mode.replicated_job.total_completions
 
-    def places(self, snapshot: Snapshot, service: Service, used: Collection[Place]) -> list[Place]:
-        return list(range(1, self.desired(snapshot, service) + 1))
+    def wanted_slots(self, snapshot: Snapshot, service: Service, used: Collection[JobSlotId]) -> list[JobSlotId]:
+        return list(range(1, self.desired_task_count(snapshot, service) + 1))
 
     def max_concurrent(self, service: Service) -> int:
         return service.spec.mode.replicated_job.max_concurrent or MAX_ACTIVE
@@ -165,28 +167,28 @@ class GlobalJob(JobMode):
     name = "global-job"
     follows_nodes = True
 
-    def desired(self, snapshot: Snapshot, service: Service) -> int:
+    def desired_task_count(self, snapshot: Snapshot, service: Service) -> int:
         if is_skipped(snapshot, service):
             return 0
         slots = slots_of_last_run(snapshot, service)
-        done = {place for place, tasks in slots.items() if any(map(self.has_arrived, tasks))}
-        wanted = set(self.places(snapshot, service, slots))
+        done = {place for place, tasks in slots.items() if any(map(self.has_reached_goal, tasks))}
+        wanted = set(self.wanted_slots(snapshot, service, slots))
         last = last_run(service)
         has_ended = last is not None and last.HasField("ended_at") and not last.skipped
         return len(done | (wanted & slots.keys() if has_ended else wanted))
 
-    def places(self, snapshot: Snapshot, service: Service, used: Collection[Place]) -> list[Place]:
+    def wanted_slots(self, snapshot: Snapshot, service: Service, used: Collection[JobSlotId]) -> list[JobSlotId]:
         return list(nodes_to_run_on(snapshot, service, used))
 
 
-def place_of(task: Task) -> Place:
+def job_slot_id(task: Task) -> JobSlotId:
     return task.slot or task.node_id
 
 
-def slots_of_last_run(snapshot: Snapshot, service: Service) -> dict[Place, tuple[Task, ...]]:
+def slots_of_last_run(snapshot: Snapshot, service: Service) -> dict[JobSlotId, tuple[Task, ...]]:
     """The slots of the last run, with their tasks."""
     return {
-        place_of(tasks[0]): tasks
+        job_slot_id(tasks[0]): tasks
         for _, tasks in snapshot.tasks.slots(service.id)
         if _belongs_to_last_run(service, tasks[0])
     }
@@ -203,9 +205,9 @@ def _has_failed_for_good(state: ServiceState, slot: Slot) -> bool:
     if not slot.current:
         return False
     if not exited_by_itself(slot.newest):
-        return is_lost_for_good(state, slot)
-    return restart_at(slot.newest, slot.tasks, state.policy_of(slot.newest)) is None
+        return is_job_task_lost_for_good(state, slot)
+    return restart_at(slot.newest, slot.tasks, state.restart_policy_of(slot.newest)) is None
 
 
 def _stop_tasks(slots: Iterable[Slot], *, also_ended: bool = False) -> list[Change]:
-    return [stop(task) for slot in slots for task in slot.current if also_ended or not is_ended(task)]
+    return [stop_task(task) for slot in slots for task in slot.current if also_ended or not is_ended(task)]

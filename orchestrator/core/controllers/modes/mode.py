@@ -18,7 +18,7 @@ from orchestrator.core.store import Change, Snapshot
 from orchestrator.core.store.states import is_healthy, is_wanted
 
 
-class Arrangement(NamedTuple):
+class SlotArrangement(NamedTuple):
     """The changes that give a service the right slots, and the slots that it keeps."""
 
     changes: list[Change]  # create tasks for new slots and stop the tasks of surplus slots
@@ -32,28 +32,28 @@ class Mode(ABC):
     name: ClassVar[str]  # the field of ServiceMode
     follows_nodes: ClassVar[bool] = False  # whether the slots depend on the nodes
     updates_slots: ClassVar[bool] = True  # whether a change of the task spec replaces the tasks in their slots
-    skips_idle_slots: ClassVar[bool] = True  # whether `arrange` can do without the slots in `ServiceView.idle`
+    skips_idle_slots: ClassVar[bool] = True  # whether `arrange_slots` can do without the slots in `ServiceView.idle`
     may_move: ClassVar[bool] = False  # whether rebalancing may move tasks to other nodes
 
     @abstractmethod
-    def desired(self, snapshot: Snapshot, service: Service) -> int:
+    def desired_task_count(self, snapshot: Snapshot, service: Service) -> int:
         """How many tasks the service should have now."""
 
     @abstractmethod
-    def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
+    def arrange_slots(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
         """Adds or removes slots to reach the desired number. `slots` contains those that the round looks at."""
 
-    def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        """Decides the slots while the service waits for a dependency, instead of `arrange`.
+    def arrange_slots_while_waiting(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
+        """Decides the slots while the service waits for a dependency, instead of `arrange_slots`.
 
         The service's tasks keep running, but a job starts no task."""
-        return Arrangement([], list(slots) if self.updates_slots else [])
+        return SlotArrangement([], list(slots) if self.updates_slots else [])
 
-    def has_arrived(self, task: Task) -> bool:
+    def has_reached_goal(self, task: Task) -> bool:
         """Whether a task has reached its goal: healthy, or for a job, complete. The service has converged when all have."""
         return is_healthy(task) and task.status.cause != TASK_CAUSE_OPENING_PORTS
 
-    def completed(self, snapshot: Snapshot, service: Service) -> int:
+    def completed_task_count(self, snapshot: Snapshot, service: Service) -> int:
         """How many slots have a task that completed and will not be restarted. For a job, only in its last run."""
         if service.spec.task.restart.condition not in (RESTART_CONDITION_NONE, RESTART_CONDITION_ON_FAILURE):
             return 0
@@ -62,7 +62,7 @@ class Mode(ABC):
         newest = (tasks[-1] for _, tasks in snapshot.tasks.slots(service.id))
         return sum(is_wanted(task) and task.status.state == TASK_STATE_COMPLETE for task in newest)
 
-    def awaited(self, state: ServiceState, slots: Sequence[Slot]) -> Sequence[Slot] | None:
+    def awaited_slots(self, state: ServiceState, slots: Sequence[Slot]) -> Sequence[Slot] | None:
         """The slots whose tasks must be healthy or complete before a change of the service has converged.
 
         Omits slots on lost nodes. None if the change affects only future runs of a scheduled job."""
@@ -70,13 +70,13 @@ class Mode(ABC):
         return [slot for slot in own if state.node_condition(slot.newest) is not NodeCondition.LOST]
 
 
-class Unknown(Mode):
+class UnknownMode(Mode):
     """A mode that only newer versions know. The service keeps its slots until this manager is upgraded."""
 
     name = ""
 
-    def desired(self, snapshot: Snapshot, service: Service) -> int:
+    def desired_task_count(self, snapshot: Snapshot, service: Service) -> int:
         return sum(any(map(is_wanted, tasks)) for _, tasks in snapshot.tasks.slots(service.id))
 
-    def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        return Arrangement([], [slot for slot in slots if slot.current])
+    def arrange_slots(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
+        return SlotArrangement([], [slot for slot in slots if slot.current])

@@ -16,8 +16,8 @@ from swarm.specs.scheduling.modes import current_replicas, is_autoscaled
 from swarm.specs.storage.writers import keeps_data
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.core.controllers.modes.mode import Arrangement, Mode
-from orchestrator.core.controllers.service_view import ServiceView, Slot, stop
+from orchestrator.core.controllers.modes.mode import Mode, SlotArrangement
+from orchestrator.core.controllers.service_view import ServiceView, Slot, stop_task
 from orchestrator.core.queries.pods import main_of
 from orchestrator.core.scheduler.spread import Spread
 from orchestrator.core.store import Change, Snapshot
@@ -31,26 +31,26 @@ class Replicated(Mode):
     name = "replicated"
     may_move = True
 
-    def desired(self, snapshot: Snapshot, service: Service) -> int:
+    def desired_task_count(self, snapshot: Snapshot, service: Service) -> int:
         return current_replicas(main_of(snapshot, service.id) or service)
 
-    def hold(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
+    def arrange_slots_while_waiting(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
         """Keeps the slots while the service waits for a dependency.
 
         Autoscaling may still drop replicas, because the dependency may need the resources that they reserve."""
         if is_autoscaled(view.service.spec) and len(slots) + len(view.idle) > current_replicas(view.service):
-            return self.arrange(view, slots)
-        return super().hold(view, slots)
+            return self.arrange_slots(view, slots)
+        return super().arrange_slots_while_waiting(view, slots)
 
-    def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
+    def arrange_slots(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
         claimed = [slot for slot in slots if slot.current and not slot.is_canary]
-        surplus = len(claimed) + len(view.idle) - self.desired(view.snapshot, view.service)
+        surplus = len(claimed) + len(view.idle) - self.desired_task_count(view.snapshot, view.service)
         if surplus > 0:
             return _scale_down(view, slots, claimed, surplus)
         return _scale_up(view, slots, claimed, -surplus)
 
 
-def _scale_down(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], surplus: int) -> Arrangement:
+def _scale_down(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], surplus: int) -> SlotArrangement:
     """Stops the tasks of `surplus` slots. An ordered service stops one slot at a time."""
     victims = scale_down_order(view, [*claimed, *view.slots(view.idle)])
     if view.service.spec.ordered or _slots_have_data(view):
@@ -60,42 +60,42 @@ def _scale_down(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], s
     if view.service.spec.ordered:
         is_stopping = any(slot.leaving and not slot.current for slot in slots)
         victims = [] if is_stopping else victims[:1]
-    changes = [stop(task) for slot in victims for task in slot.current]
-    return Arrangement(changes, [slot for slot in claimed if slot.key not in keys])
+    changes = [stop_task(task) for slot in victims for task in slot.current]
+    return SlotArrangement(changes, [slot for slot in claimed if slot.key not in keys])
 
 
 def _slots_have_data(view: ServiceView) -> bool:
     return (
         view.has_anonymous_data
-        or any(local_volumes(view.snapshot, view.whole_spec, with_fresh=False))
+        or any(local_volumes(view.snapshot, view.spec_with_sidecars, with_fresh=False))
         or bool(directories_of_service(view.snapshot, view.service))
     )
 
 
-def _scale_up(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], lacking: int) -> Arrangement:
+def _scale_up(view: ServiceView, slots: Sequence[Slot], claimed: list[Slot], lacking: int) -> SlotArrangement:
     """Creates tasks for `lacking` more slots, with the lowest free numbers. A slot whose old task is stopping waits."""
     stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in slots if slot.current}
     if not _reuses_slot_numbers(view):
         busy |= {slot.key for slot in slots if slot.leaving and not _may_leave_data(view, slot)}
-    awake = filterfalse(view.idle.__contains__, count(view.first_awake))
+    awake = filterfalse(view.idle.__contains__, count(view.first_awake_slot))
     missing = islice(filterfalse(busy.__contains__, awake), lacking)
-    due = _next_in_order(missing, claimed) if view.service.spec.ordered else missing
+    due = _next_slot_of_ordered_service(missing, claimed) if view.service.spec.ordered else missing
     numbers = islice(filterfalse(stopping.__contains__, due), view.room)  # the next round creates the rest
     created: list[Change] = [view.new_task(number, opens_slot=True) for number in numbers]
-    return Arrangement(created, claimed)
+    return SlotArrangement(created, claimed)
 
 
 def _reuses_slot_numbers(view: ServiceView) -> bool:
     """Whether a new task waits for a slot whose task is stopping, instead of taking a higher number."""
-    runs_once = view.runs_once or any(is_singleton(each.spec) for each in view.sidecars)
-    return view.service.spec.ordered or runs_once or keeps_data(view.whole_spec)
+    runs_once = view.never_overlaps_tasks or any(is_singleton(each.spec) for each in view.sidecars)
+    return view.service.spec.ordered or runs_once or keeps_data(view.spec_with_sidecars)
 
 
 def _may_leave_data(view: ServiceView, slot: Slot) -> bool:
     return any(task.status.changed_directories or may_leave_data(view.snapshot, task) for task in slot.leaving)
 
 
-def _next_in_order(missing: Iterator[int], claimed: Sequence[Slot]) -> Iterator[int]:
+def _next_slot_of_ordered_service(missing: Iterator[int], claimed: Sequence[Slot]) -> Iterator[int]:
     for number in islice(missing, 1):
         if all(is_healthy(slot.newest) for slot in claimed if slot.newest.slot < number):
             yield number
@@ -105,7 +105,9 @@ def scale_down_order(view: ServiceView, claimed: Sequence[Slot]) -> list[Slot]:
     """The slots in the order in which scaling down stops them."""
 
     def most_crowded_first(slots: Sequence[Slot]) -> list[Slot]:
-        spread = Spread(view.snapshot, view.whole_spec.placement.spread, (slot.current[0].node_id for slot in slots))
+        spread = Spread(
+            view.snapshot, view.spec_with_sidecars.placement.spread, (slot.current[0].node_id for slot in slots)
+        )
         return [slots[index] for index in spread.most_crowded_first()]
 
     running: list[Slot] = []

@@ -11,24 +11,24 @@ from collections.abc import Sequence
 from swarm.basics.clock import seconds_of
 from swarm.v1.types_pb2 import Service
 
-from orchestrator.core.controllers.modes.mode import Arrangement, Mode
-from orchestrator.core.controllers.service_view import ServiceView, Slot, stop
+from orchestrator.core.controllers.modes.mode import Mode, SlotArrangement
+from orchestrator.core.controllers.service_view import ServiceView, Slot, stop_task
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
 class Stopped(Mode):
     name = "stopped"
 
-    def desired(self, snapshot: Snapshot, service: Service) -> int:
+    def desired_task_count(self, snapshot: Snapshot, service: Service) -> int:
         return 0
 
-    def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        return Arrangement(
-            [stop(task) for slot in slots for task in slot.current], [], restore_stop_expires_at(view.service)
+    def arrange_slots(self, view: ServiceView, slots: Sequence[Slot]) -> SlotArrangement:
+        return SlotArrangement(
+            [stop_task(task) for slot in slots for task in slot.current], [], restore_stop_expires_at(view.service)
         )
 
 
-def shorten_grace(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
+def shorten_grace_for_restore(view: ServiceView, slots: Sequence[Slot]) -> list[Change]:
     """Shortens the grace period of the tasks that stop because their stack is being restored from a backup.
 
     The restore overwrites whatever they still write, so a long wait for them would only extend the downtime."""

@@ -18,7 +18,7 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
+from orchestrator.core.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop_task
 from orchestrator.core.queries.pods import listed_sidecars, sidecar_task
 from orchestrator.core.queries.restarts import exited_by_itself, failures_in_a_row, restart_at
 from orchestrator.core.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of, earliest
@@ -39,11 +39,13 @@ def reconcile_sidecar(view: ServiceView, main: Service) -> Decision:
         partner_id = task.partner_id or task.status.partner_id
         if partner_id in alone and alone[partner_id].node_id == task.node_id:  # a node may report any partner
             partner = alone.pop(partner_id)
-            decisions.append(_follow_partner(view, task, partner) if task.partner_id else _adopt(task, partner))
+            decisions.append(
+                _reconcile_sidecar_task(view, task, partner) if task.partner_id else _adopt_sidecar_task(task, partner)
+            )
         elif not partner_id and is_live(task) and task.status.state >= TASK_STATE_STARTING and task.node_id in nodes:
             unreported.add(task.node_id)
         else:
-            decisions.append(Decision((stop(task),)))
+            decisions.append(Decision((stop_task(task),)))
     changes = [change for decision in decisions for change in decision.changes]
     for partner in alone.values():
         listed = listed_sidecars(view.snapshot, partner).get(view.service.id)
@@ -56,7 +58,7 @@ def _is_placed(task: Task) -> bool:
     return task.status.state >= TASK_STATE_ASSIGNED
 
 
-def _adopt(task: Task, partner: Task) -> Decision:
+def _adopt_sidecar_task(task: Task, partner: Task) -> Decision:
     """Records `partner` as the main task of a sidecar task that has none yet.
 
     The sidecar may have joined any main task, so it takes that task's slot number."""
@@ -65,21 +67,21 @@ def _adopt(task: Task, partner: Task) -> Decision:
     return Decision((Update(adopted),))
 
 
-def _follow_partner(view: ServiceView, task: Task, partner: Task) -> Decision:
+def _reconcile_sidecar_task(view: ServiceView, task: Task, partner: Task) -> Decision:
     revision_id = task.revision_id
     if (listed := listed_sidecars(view.snapshot, partner).get(task.service_id)) is not None:
         revision_id = listed.id
-    elif view.is_dirty(task) and not is_healthy(task) and not view.service.waiting:
+    elif view.is_outdated(task) and not is_healthy(task) and not view.service.waiting:
         revision_id = view.revision.id  # its pod does without it, so no update of the pod replaces it
     must_stop = view.node_condition(task) is NodeCondition.DATA_MOVING or view.has_old_singleton_label(task)
     if revision_id != task.revision_id or (is_live(task) and must_stop):
-        return Decision((stop(task), _create_sidecar_task(view, partner, revision_id)))
+        return Decision((stop_task(task), _create_sidecar_task(view, partner, revision_id)))
     if is_ended(task):
         at = _restart_at(view.snapshot, task)
         if at is None or at > view.now:
             return Decision((), at)
         failures = failures_in_a_row(task) if exited_by_itself(task) else 0
-        return Decision((stop(task), _create_sidecar_task(view, partner, revision_id, failures)))
+        return Decision((stop_task(task), _create_sidecar_task(view, partner, revision_id, failures)))
     if task.desired_state < partner.desired_state:
         return Decision((SetDesiredState(task.id, TASK_STATE_RUNNING),))
     return Decision()

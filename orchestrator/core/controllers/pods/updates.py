@@ -23,14 +23,14 @@ def update_sidecar_statuses(state: ServiceState, slots: list[Slot]) -> Iterator[
 
     Also resumes the main service's paused update if a user has changed a sidecar since."""
     main, sidecars = state.service, [each for each in state.sidecars if not each.waiting]
-    if is_paused(main) and any(_has_changed_since(state, each) for each in sidecars):
+    if is_paused(main) and any(_has_changed_since_pause(state, each) for each in sidecars):
         resumed = copy_of(main)
         resumed.ClearField("update_status")
         yield Update(resumed)
         return
     older = (task for slot in slots for task in slot.older if state.node_condition(task) is not NodeCondition.LOST)
     tasks = (*older, *(slot.newest for slot in slots if slot.current))  # no update waits for a node that is down
-    old = {id_ for task in tasks for id_ in state.old_sidecars(task)}
+    old = {id_ for task in tasks for id_ in state.outdated_sidecar_ids(task)}
     for sidecar in sidecars:
         own, pod, changed = sidecar.update_status.state, main.update_status.state, copy_of(sidecar)
         if own in IN_PROGRESS:
@@ -45,7 +45,7 @@ def update_sidecar_statuses(state: ServiceState, slots: list[Slot]) -> Iterator[
             yield Update(changed)
 
 
-def _has_changed_since(state: ServiceState, sidecar: Service) -> bool:
+def _has_changed_since_pause(state: ServiceState, sidecar: Service) -> bool:
     is_newer = state.snapshot.revisions[sidecar.revision_id].meta.created_index > state.service.meta.version
     return is_newer or sidecar.update_status.state in IN_PROGRESS
 
@@ -56,9 +56,9 @@ def failed_task_in_pod(state: ServiceState, service: Service, slot: Slot) -> Tas
     `service` is the main service, with the current status of its update."""
     if not state.sidecars:
         return failed_task(service, slot.tasks, state.now)
-    tasks = [task for task in slot.tasks if not state.old_sidecars(task)]
+    tasks = [task for task in slot.tasks if not state.outdated_sidecar_ids(task)]
     began = seconds_of(service.update_status.started_at)
-    new = {task.id for task in tasks if not state.is_dirty(task) and seconds_of(task.meta.created_at) >= began}
+    new = {task.id for task in tasks if not state.is_outdated(task) and seconds_of(task.meta.created_at) >= began}
     failed = failed_task(service, tasks, state.now)
     if not new:
         return failed
@@ -71,7 +71,7 @@ def failed_task_in_pod(state: ServiceState, service: Service, slot: Slot) -> Tas
     return failed
 
 
-def after_pod_failure(state: ServiceView, main: Service, reason: str, *, has_old_spec: bool) -> list[Service]:
+def apply_failure_action_to_pod(state: ServiceView, main: Service, reason: str, *, has_old_spec: bool) -> list[Service]:
     """Applies the failure action to all services of a pod that the update changes, and returns the changed copies.
 
     If one service cannot roll back, all of them pause."""

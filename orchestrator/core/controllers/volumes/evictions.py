@@ -27,7 +27,7 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.core.controllers.volumes.ranking import best_target
+from orchestrator.core.controllers.volumes.ranking import best_target_node
 from orchestrator.core.queries.node_filters import full_demand
 from orchestrator.core.queries.pods import pod_revision_of
 from orchestrator.core.scheduler.empty_volumes import has_room
@@ -66,15 +66,17 @@ def may_affect_volume_moves(change: ObjectChange, *, is_blocked: bool) -> bool:
     if change.kind is kinds.TASK:
         if isinstance(new, Task) and new.status.cause == TASK_CAUSE_AWAITS_DATA and is_live(new):
             return True
-        return is_blocked and isinstance(old, Task) and _use_of_node(old) != _use_of_node(new)
+        return is_blocked and isinstance(old, Task) and _task_use_of_node(old) != _task_use_of_node(new)
     if isinstance(old, Node) and isinstance(new, Node):
         return is_blocked and _node_capacity(old) != _node_capacity(new)
     if change.kind is kinds.SERVICE:
-        return is_blocked or (isinstance(old, Service) and _constraints(old) != _constraints(new))
+        return is_blocked or (
+            isinstance(old, Service) and _constraints_if_it_has_mounts(old) != _constraints_if_it_has_mounts(new)
+        )
     return is_blocked and change.kind is kinds.CLUSTER
 
 
-def _use_of_node(obj: object) -> tuple[bool, bool]:
+def _task_use_of_node(obj: object) -> tuple[bool, bool]:
     return (is_wanted(obj), holds_node_resources(obj)) if isinstance(obj, Task) else (False, False)
 
 
@@ -82,7 +84,7 @@ def _node_capacity(node: Node) -> tuple[object, ...]:
     return node.description.problems, node.description.resources, node.description.memory_reserve_bytes
 
 
-def _constraints(obj: object) -> list[str]:
+def _constraints_if_it_has_mounts(obj: object) -> list[str]:
     task = obj.spec.task if isinstance(obj, Service) else TaskSpec()
     return list(task.placement.constraints) if task.container.mounts else []
 
@@ -132,11 +134,11 @@ class Evictions:
         for node in sorted(self.snapshot.nodes.drained(), key=lambda each: each.id):
             if node.status.state == NODE_STATE_READY:
                 with faults.guard(STEP):
-                    self._drain(node)
+                    self._drain_node(node)
         waiting = (task for task in self.snapshot.tasks.unplaced() if may_need_volume_move(self.snapshot, task))
         for owner in sorted({(task.service_id, task.slot) for task in waiting if task.slot}):
             with faults.guard(STEP):
-                self._follow(owner)
+                self._move_volumes_to_allowed_node(owner)
         for task in sorted(filter(_awaits_data, self.snapshot.tasks.unplaced()), key=lambda each: each.id):
             with faults.guard(STEP):
                 self._move_empty_volumes_off_full_node(task)
@@ -158,15 +160,15 @@ class Evictions:
             )
             if is_resting and is_empty and _may_move_for_slot(group, owner):
                 roomy = filter(Targets(snapshot, self._users, group, self._rooms).suits, snapshot.nodes)
-                self._begin(group, min(roomy, key=lambda each: each.id, default=None))
+                self._try_begin_move(group, min(roomy, key=lambda each: each.id, default=None))
 
-    def _drain(self, node: Node) -> None:
+    def _drain_node(self, node: Node) -> None:
         """Begins to move the volumes off a drained node.
 
         Volumes that no service mounts are examined only when the queue reaches them, because a node may have
         hundreds."""
         left = {used.name for used in node.description.used_volumes if used.left_behind}
-        gone = {name for name in left if _has_home_elsewhere(self.snapshot, name, node)}
+        gone = {name for name in left if _has_other_primary_node(self.snapshot, name, node)}
         names = [name for name in volume_names_on(self.snapshot, self._users, node) if name not in gone]
         unused = {name: moving_volume(self.snapshot, name, node) for name in names if not self._users.mounts(name)}
         room = self.max_idle_moves - sum(not report_of(node, each).problem for each in unused.values() if each)
@@ -192,11 +194,13 @@ class Evictions:
                 waiting.append(group)
         for group in sorted(waiting, key=lambda each: each.is_idle):
             if not group.is_idle or room > 0:
-                has_begun = self._begin(group, best_target(self.snapshot, self._users, group, self._rooms))
+                has_begun = self._try_begin_move(
+                    group, best_target_node(self.snapshot, self._users, group, self._rooms)
+                )
                 room -= has_begun and group.is_idle
         return room
 
-    def _follow(self, owner: Owner) -> None:
+    def _move_volumes_to_allowed_node(self, owner: Owner) -> None:
         """Brings the volumes of a waiting slot to one node that its constraints allow."""
         service, places = self.snapshot.services.get(owner[0]), self._volume_names_by_node(owner)
         bound = {each.data.node_id for each in directories_of(self.snapshot, Task(service_id=owner[0], slot=owner[1]))}
@@ -207,21 +211,25 @@ class Evictions:
         allowed = {node.id for node in nodes if all(each.allows(node) for each in constraints)}
         if len(nodes) == len(allowed) == 1:
             return
-        groups = [group for node in nodes for group in self._needed_groups(node, places.get(node.id, ()))]
-        if any(map(self._is_moving, groups)):
+        groups = [
+            group for node in nodes for group in self._volume_groups_that_must_move(node, places.get(node.id, ()))
+        ]
+        if any(map(self._is_group_moving, groups)):
             return
         staying = [node for node in nodes if node.id in bound]
         staying += (group.node for group in groups if not _may_move_for_slot(group, owner))
-        self._gather(groups, staying, allowed)
+        self._gather_volumes_on_one_node(groups, staying, allowed)
 
-    def _needed_groups(self, node: Node, names: Sequence[str]) -> list[Group]:
+    def _volume_groups_that_must_move(self, node: Node, names: Sequence[str]) -> list[Group]:
         groups = groups_of(self.snapshot, self._users, node, names)
         return [group for group in groups if not is_dispensable(self.snapshot, group)]
 
-    def _is_moving(self, group: Group) -> bool:
+    def _is_group_moving(self, group: Group) -> bool:
         return any(moving_volume(self.snapshot, name, group.node) for name in group.names)
 
-    def _gather(self, groups: Sequence[Group], staying: Sequence[Node], allowed: Collection[str]) -> None:
+    def _gather_volumes_on_one_node(
+        self, groups: Sequence[Group], staying: Sequence[Node], allowed: Collection[str]
+    ) -> None:
         """Moves the groups of volumes to one node. It prefers an `allowed` node that already has one of them.
 
         The nodes in `staying` have data that cannot move. So nothing moves if any of them is not the chosen node."""
@@ -231,9 +239,9 @@ class Evictions:
             return
         for group in groups:
             if group.node is not anchor:
-                anchor = anchor or best_target(self.snapshot, self._users, group, self._rooms)
+                anchor = anchor or best_target_node(self.snapshot, self._users, group, self._rooms)
                 suits = anchor is not None and Targets(self.snapshot, self._users, group, self._rooms).suits(anchor)
-                self._begin(group, anchor if suits else None)
+                self._try_begin_move(group, anchor if suits else None)
 
     def _volume_names_by_node(self, owner: Owner) -> Mapping[str, Sequence[str]]:
         """The names of a slot's volumes, by the node that has them."""
@@ -243,7 +251,7 @@ class Evictions:
                 places.setdefault(node_id, []).append(name)
         return places
 
-    def _begin(self, group: Group, target: Node | None) -> bool:
+    def _try_begin_move(self, group: Group, target: Node | None) -> bool:
         """Begins to move the group to the target if it can, and returns whether it moves now."""
         snapshot = self.snapshot
         declared = filter(None, map(snapshot.volumes.by_name, group.names))
@@ -261,7 +269,7 @@ class Evictions:
         return True
 
 
-def _has_home_elsewhere(snapshot: Snapshot, name: str, node: Node) -> bool:
+def _has_other_primary_node(snapshot: Snapshot, name: str, node: Node) -> bool:
     volume = snapshot.volumes.on_node(name, node.id)
     return volume is not None and volume.home.node_id not in ("", node.id)
 

@@ -25,7 +25,7 @@ from swarm.specs.storage.volumes import check_volume_spec, has_lost
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, Node, Task, Volume, VolumeSpec
 
 from orchestrator.core.controllers.disruption import slots_blocking_stop
-from orchestrator.core.controllers.volumes.stopping import services_to_stop_first, stop_time
+from orchestrator.core.controllers.volumes.stopping import max_seconds_to_stop, services_to_stop_first
 from orchestrator.core.queries.gaps import silence_deadline
 from orchestrator.core.queries.quorums import forms_quorum
 from orchestrator.core.store import Change, Snapshot
@@ -90,7 +90,7 @@ def cancel_moves_to_full_nodes(snapshot: Snapshot) -> list[Change]:
     return changes
 
 
-def continue_move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: float) -> float | None:
+def continue_volume_move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: float) -> float | None:
     """Takes the next step of the volume's move from `node`, or cancels the move. Changes `volume`.
 
     Returns the wall-clock time at which to decide again. `waited` is the seconds since the volume began to leave
@@ -114,7 +114,7 @@ def continue_move(snapshot: Snapshot, volume: Volume, node: Node, now: float, wa
             each for each in sibling_volumes(snapshot, volume) if (each.home.node_id, each.home.next_node_id) == route
         ]
         if not all(
-            _has_recent_copy(node, target, each, now) and not _awaits_comparison(node, target, each)
+            _has_recent_copy(node, target, each, now) and not _awaits_checksum_comparison(node, target, each)
             for each in (volume, *together)
         ):
             primary.ClearField("stopping_first")
@@ -130,11 +130,11 @@ def _must_cancel_move(snapshot: Snapshot, volume: Volume, node: Node, target: No
     """Whether a move must be cancelled: its drain has ended, the volume has a conflict, or the target is unsuitable."""
     if volume.home.conflict or (volume.home.for_drain and node.spec.availability != AVAILABILITY_DRAIN):
         return True
-    is_suitable = can_receive(target) and _is_allowed(snapshot, volume, target)
+    is_suitable = can_receive(target) and _meets_constraints_of_services(snapshot, volume, target)
     return not is_suitable or has_other_files(snapshot, volume.spec.name, target, node)
 
 
-def _is_allowed(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
+def _meets_constraints_of_services(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
     return all(each.allows(node) for demand in demands_on(snapshot, volume) for each in demand.constraints)
 
 
@@ -155,7 +155,7 @@ def _must_keep_serving(snapshot: Snapshot, node: Node, volumes: Sequence[Volume]
 
     This applies in a drain, when constraints exclude the node, and to members of a quorum. Other moves do not wait."""
     is_drain = node.spec.availability == AVAILABILITY_DRAIN
-    is_evicted = is_drain or not all(_is_allowed(snapshot, volume, node) for volume in volumes)
+    is_evicted = is_drain or not all(_meets_constraints_of_services(snapshot, volume, node) for volume in volumes)
     return any(
         slots_blocking_stop(snapshot, task, now, alone=not is_drain)
         for volume in volumes
@@ -197,7 +197,7 @@ def may_keep_lease(snapshot: Snapshot, volume: Volume, node: Node | None, waited
     if node is None or has_lost(node, volume) or node.status.HasField("unfit") or primary.promoted_node_id:
         return False
     is_moving = bool(primary.next_node_id) and primary.HasField("leaving_since")
-    return is_moving and volume.spec.copies.HasField("failover") and waited < stop_time(snapshot, volume)
+    return is_moving and volume.spec.copies.HasField("failover") and waited < max_seconds_to_stop(snapshot, volume)
 
 
 def _finish_move(
@@ -227,7 +227,7 @@ def _has_recent_copy(node: Node, target: Node, volume: Volume, now: float) -> bo
     return (is_recent or own.sent_ahead_to == target.id) and not own.problem
 
 
-def _awaits_comparison(node: Node, target: Node, volume: Volume) -> bool:
+def _awaits_checksum_comparison(node: Node, target: Node, volume: Volume) -> bool:
     """Whether the tasks must keep running, because `node` has yet to verify the checksums of the target's copy."""
     return not _is_unfit_or_shutting_down(node) and report_of(node, volume).compared_with != target.id
 

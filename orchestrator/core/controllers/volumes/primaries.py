@@ -23,13 +23,13 @@ from swarm.rules.task_causes import is_out_of_service
 from swarm.specs.storage.volumes import has_contents, has_lost, has_primary
 from swarm.v1.types_pb2 import TASK_STATE_PENDING, Node, Volume, VolumeCopy
 
-from orchestrator.core.controllers.leases import Stopwatch
+from orchestrator.core.controllers.leases import StateStopwatch
 from orchestrator.core.controllers.losses import replacements_paused_until
 from orchestrator.core.controllers.volumes.evictions import MAX_IDLE_MOVES, Evictions, may_need_volume_move
 from orchestrator.core.controllers.volumes.moving import (
     FINAL_SYNC_TIMEOUT,
     cancel_moves_to_full_nodes,
-    continue_move,
+    continue_volume_move,
     may_keep_lease,
     target_awaited_until,
 )
@@ -67,8 +67,8 @@ class VolumePrimaries:
     max_idle_moves: int = MAX_IDLE_MOVES
     is_blocked: bool = False  # in the last round, a volume should have begun to move and could not
     # The names of volumes that rounds skip, because drains leave hundreds. Remove one if it, its reports or any node change.
-    at_rest: set[str] = field(default_factory=set)
-    _leaving: Stopwatch = field(default_factory=Stopwatch)
+    settled_volumes: set[str] = field(default_factory=set)
+    _leaving: StateStopwatch = field(default_factory=StateStopwatch)
 
     def step(
         self, snapshot: Snapshot, now: float, steady: float, faults: Faults, new_id: Callable[[], str]
@@ -94,7 +94,7 @@ class VolumePrimaries:
             sets = copy_sets(snapshot)
         for volume in volumes:
             with faults.guard(VOLUMES_STEP, kinds.VOLUME, volume.id):
-                is_skipped = volume.spec.name in self.at_rest and _needs_no_decision(volume)
+                is_skipped = volume.spec.name in self.settled_volumes and _needs_no_decision(volume)
                 if is_skipped or not has_primary(volume) or has_unknown_backups(snapshot, volume):
                     continue
                 if released := release_lost_cache(snapshot, volume):
@@ -102,11 +102,11 @@ class VolumePrimaries:
                     continue
                 changed = copy_of(volume)
                 changed.copy_set = sets.get(volume.id, "")
-                waited = self._waited(volume, steady)
+                waited = self._seconds_since_leaving(volume, steady)
                 wakes.append(decide_primary(snapshot, changed, now, waited))
                 # Its first copies wait for the next round if `copy_set` is not stored yet, so that they can join that set.
                 if volume.copies or (volume.home.node_id and volume.copy_set == changed.copy_set):
-                    wakes.append(_renew_copies(snapshot, changed, now, demands))
+                    wakes.append(_choose_copy_nodes(snapshot, changed, now, demands))
                 if changed != volume:
                     snapshot = snapshot.with_changes([Update(changed)])  # the volume's siblings follow it
                     changes.append(Update(changed))
@@ -118,7 +118,7 @@ class VolumePrimaries:
                     and not is_lost(snapshot, volume)
                     and not nodes_never_given_volume(snapshot, volume.spec.name)
                 ):
-                    self.at_rest.add(volume.spec.name)
+                    self.settled_volumes.add(volume.spec.name)
         changes += self._begin_automatic_moves(snapshot, now, faults, new_id)
         with faults.guard(VOLUMES_STEP):
             changes += record_volumes_of_former_holders(before, changes)
@@ -144,7 +144,7 @@ class VolumePrimaries:
         self.is_blocked = evictions.is_blocked
         return evictions.changes
 
-    def _waited(self, volume: Volume, steady: float) -> float:
+    def _seconds_since_leaving(self, volume: Volume, steady: float) -> float:
         """The seconds since this leader first saw that the volume is leaving its primary node.
 
         The count starts again when the managers stop renewing that node's lease."""
@@ -193,7 +193,9 @@ def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float
         return now + FINAL_SYNC_TIMEOUT - waited if primary.HasField("leaving_since") else None
     if primary.HasField("leaving_since") and seconds_of(primary.leaving_since) < seconds_of(node.status.since) <= now:
         primary.ClearField("leaving_since")  # the node was down since then, so a move must become ready again
-    return target_awaited_until(snapshot, volume, node, now) or continue_move(snapshot, volume, node, now, waited)
+    return target_awaited_until(snapshot, volume, node, now) or continue_volume_move(
+        snapshot, volume, node, now, waited
+    )
 
 
 def _handle_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:
@@ -208,7 +210,7 @@ def _handle_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, 
     return earliest([wake_at, ends])
 
 
-def _renew_copies(snapshot: Snapshot, volume: Volume, now: float, demands: Demands) -> float | None:
+def _choose_copy_nodes(snapshot: Snapshot, volume: Volume, now: float, demands: Demands) -> float | None:
     """Chooses the nodes that keep copies of the volume, and writes them into `volume`. Returns when to choose again."""
     if volume.home.node_id and (is_lost(snapshot, volume) or volume.home.conflict):
         return None  # no node can make a new copy, so keep all existing ones

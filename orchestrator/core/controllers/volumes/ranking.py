@@ -14,7 +14,7 @@ from orchestrator.core.volumes.targets import Targets
 from orchestrator.core.volumes.users import Users
 
 
-def best_target(snapshot: Snapshot, users: Users, group: Group, rooms: Rooms) -> Node | None:
+def best_target_node(snapshot: Snapshot, users: Users, group: Group, rooms: Rooms) -> Node | None:
     """The node to which a group of volumes should move, or None if no node may get it.
 
     It prefers the node with the other volumes of these tasks, then one apart from the other members of their quorum and

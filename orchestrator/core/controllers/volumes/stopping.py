@@ -24,7 +24,7 @@ def services_to_stop_first(snapshot: Snapshot, volumes: Sequence[Volume]) -> lis
     turns: dict[str, float] = {}
     for task in _tasks_using_volumes(snapshot, volumes):
         if not task.partner_id:  # a sidecar stops with its pod
-            grace = 0.0 if _may_be_needed_by_others(snapshot, task) else _grace_of(snapshot, task)
+            grace = 0.0 if _may_be_needed_by_others(snapshot, task) else _grace_period_of(snapshot, task)
             turns[task.service_id] = max(turns.get(task.service_id, DEFAULT_GRACE_PERIOD), grace)
     if len(set(turns.values())) < 2:
         return []
@@ -32,10 +32,10 @@ def services_to_stop_first(snapshot: Snapshot, volumes: Sequence[Volume]) -> lis
     return sorted(longest.union(*(volume.home.stopping_first for volume in volumes)))
 
 
-def stop_time(snapshot: Snapshot, volume: Volume) -> float:
+def max_seconds_to_stop(snapshot: Snapshot, volume: Volume) -> float:
     """The seconds in which the volume's remaining tasks stop. Connections and processes each get the grace period."""
     return CLEAN_UP + 2 * max(
-        (_grace_of(snapshot, task) for task in _tasks_using_volumes(snapshot, [volume])), default=0.0
+        (_grace_period_of(snapshot, task) for task in _tasks_using_volumes(snapshot, [volume])), default=0.0
     )
 
 
@@ -56,5 +56,5 @@ def _may_be_needed_by_others(snapshot: Snapshot, task: Task) -> bool:
     return service is not None and bool(task.status.open_ports) and may_convert_data(snapshot, service)
 
 
-def _grace_of(snapshot: Snapshot, task: Task) -> float:
+def _grace_period_of(snapshot: Snapshot, task: Task) -> float:
     return grace_period(snapshot.revisions[task.revision_id].spec.task.container)

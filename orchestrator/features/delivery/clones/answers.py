@@ -73,7 +73,7 @@ def _routes_to_check(snapshot: Snapshot, rehearsal: Release) -> Iterator[tuple[s
     specs = new if state.stage == Rehearsal.STAGE_NEW else stages.previous_specs(snapshot, rehearsal)
     for route, (spec, check) in routes_of(specs).items():
         service = service_named(snapshot, own_name(state.copy, rehearsal.stack, spec.name))
-        if service and spec.name not in exempt and mode_of(service).desired(snapshot, service):
+        if service and spec.name not in exempt and mode_of(service).desired_task_count(snapshot, service):
             yield route, service, check
 
 

@@ -206,7 +206,7 @@ class World:
         twin.backlog = Backlog(**{name: copy.copy(part) for name, part in vars(self.core.backlog).items()})
         memory = twin.rotation, twin.volume_primaries, twin.task_leases
         twin.rotation, twin.volume_primaries, twin.task_leases = pickle.loads(pickle.dumps(memory))
-        twin.forget()
+        twin.drop_caches()
         expected = twin.decide(self.snapshot, self.now, self.leader_clock())
         self.rng.setstate(drawn)
         decision = self.core.decide(self.snapshot, self.now, self.leader_clock())

@@ -55,7 +55,7 @@ _NEVER, _NOTHING = _returning(False), _returning([])
 _ENDLESS = {StackRequest.CAUSE_NO_VERDICT: states.RULES[StackRequest.CAUSE_NO_VERDICT]._replace(attempts=1000)}
 
 DEFECTS = {
-    "dead-host-blocks-rollback": Defect(rules.GOES_OUT, 52, [(Disruptions, "_has_spare", _NEVER)]),
+    "dead-host-blocks-rollback": Defect(rules.GOES_OUT, 52, [(Disruptions, "_has_other_serving_slot", _NEVER)]),
     "any-failure-disarms-rollback": Defect(
         rules.GOES_OUT, 10, [(rollbacks, "_follows_own_failure", _follows_any_failure)]
     ),

@@ -42,7 +42,7 @@ def test_other_slots_wait_for_a_starting_task_unless_it_is_in_a_loop(codes: tupl
     *crashed, _ = slot(90, codes)
     starting = task("t3", types.TASK_STATE_STARTING)
     view = Mock(service=service(), now=NOW, node_condition=lambda _: NodeCondition.OK)
-    assert HandoverLimiter(view, ()).waits_for(Slot(1, (*crashed, starting), [starting])) == waits
+    assert HandoverLimiter(view, ()).may_delay_other_slots(Slot(1, (*crashed, starting), [starting])) == waits
 
 
 def test_a_loop_begins_with_its_first_crash() -> None:
