@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING, Service, Task
 
 from orchestrator.core.queries.pods import pod_revision_of, sidecars_of
 from orchestrator.core.queries.update_status import IN_PROGRESS, is_paused
-from orchestrator.core.scheduler.avoidance import would_fit_without_revision
+from orchestrator.core.scheduler.deadlocks import would_fit_without_revision
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_ended, is_serving, is_unplaceable, is_wanted
 from orchestrator.stacks.states import has_outcome

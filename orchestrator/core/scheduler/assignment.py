@@ -29,8 +29,8 @@ from orchestrator.core.queries.quorums import MemberId, forms_quorum, member_id
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.scheduler.members import destination_nodes
 from orchestrator.core.scheduler.node_cache import NodeCache
+from orchestrator.core.scheduler.preemption import tasks_to_preempt
 from orchestrator.core.scheduler.reserve import node_with_usable_reserve, with_reserve_as_free
-from orchestrator.core.scheduler.yielding import tasks_to_preempt
 from orchestrator.core.store import Change, SetDesiredState, Snapshot, Update, copy_of
 from orchestrator.core.store.decisions import Waiting, set_waiting_reason
 from orchestrator.core.store.states import holds_node_resources, is_live

@@ -22,13 +22,13 @@ from orchestrator.core.queries.quorums import member_id
 from orchestrator.core.queries.tallies import NodeTally
 from orchestrator.core.scheduler.assignment import Assigner
 from orchestrator.core.scheduler.members import QuorumMemberCounts
+from orchestrator.core.scheduler.preemption import tasks_to_preempt
 from orchestrator.core.scheduler.spread import (
     PlacementRequest,
     SpreadTree,
     node_where_slot_keeps_failing,
     nodes_with_repeated_failures,
 )
-from orchestrator.core.scheduler.yielding import tasks_to_preempt
 from orchestrator.core.store import Change
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.volumes.companions import Companions

@@ -27,7 +27,7 @@ from orchestrator.core.queries.pods import planned_pod_revision
 from orchestrator.core.queries.priority import has_low_priority
 from orchestrator.core.queries.quorums import MemberId
 from orchestrator.core.scheduler.assignment import Assigner
-from orchestrator.core.scheduler.avoidance import break_update_deadlock
+from orchestrator.core.scheduler.deadlocks import break_update_deadlock
 from orchestrator.core.scheduler.group import RevisionGroup
 from orchestrator.core.scheduler.move_room import MoveReservations
 from orchestrator.core.scheduler.node_cache import STEP, NodeCache
