@@ -94,7 +94,7 @@ def judge_by_alerts(
         if not is_unscraped and now < latest_end(service, [each.condition for each in judging]):
             return None
         reasons.append(
-            "Prometheus has not scraped all new tasks" if is_unscraped else "the figures were not clear in time"
+            "Prometheus has not scraped all new tasks" if is_unscraped else "the metrics gave no clear result in time"
         )
     return with_verdict(service, unjudged=reasons[:3])
 
@@ -145,13 +145,13 @@ def _why_alert_is_ignored(evidence: Evidence, attempts: Sequence[Task]) -> str:
 
     `attempts` are the tasks of earlier attempts to deploy this version."""
     if not evidence.before:
-        return evidence.problem or "has no figures from before"
+        return evidence.problem or "has no metrics from before the change"
     since = firing_since(evidence.before, evidence.condition.duration)
     if since is None:
-        return "was active before" if is_expression_true(evidence.before) else ""
+        return "was active before the change" if is_expression_true(evidence.before) else ""
     has_seen_start = since > min(evidence.before)
     ran_then = any(seconds_of(task.meta.created_at) <= since <= seconds_of(task.meta.updated_at) for task in attempts)
-    return "" if has_seen_start and ran_then else "was active before"
+    return "" if has_seen_start and ran_then else "was active before the change"
 
 
 def _have_alerts_stayed_quiet(judging: Sequence[Evidence], since: float) -> bool:

@@ -172,7 +172,7 @@ class ControlCore:
                 provisional, changes = provisional.with_changes(begun), [*changes, *begun]
             placed = scheduler.step(provisional, now, self.node_cache, pending, self.faults)
             changes, self.backlog.placing_at = [*changes, *placed.changes], placed.wake_at
-        with self.faults.guard("the keeper of images"):
+        with self.faults.guard("the replication of images"):
             changes += self.image_holders.step(snapshot, now)
         with self.faults.guard(VOLUMES_STEP):
             changes += record_volumes_of_removed_tasks(snapshot, provisional, controlled)
@@ -228,7 +228,7 @@ class ControlCore:
     def _record_directories_of_removed_services(self, snapshot: Snapshot, services: Iterable[str]) -> _ChangesByGuard:
         """Records the host directories of removed services, so that the services that replace them find those nodes."""
         parts: _ChangesByGuard = {}
-        with (guard := self.faults.guard("the record of directories")):
+        with (guard := self.faults.guard("the tracking of bind mounts")):
             parts[guard] = list(remember_directories(snapshot, services))
         return parts
 

@@ -111,7 +111,7 @@ class ControlLoop:
                     error = failure
                 else:
                     return True
-            log.warning("the control loop waits: %s", error)
+            log.warning("the control loop cannot write its decisions, and will try again: %s", error)
             await asyncio.sleep(self.retry_delay)  # no event signals that there is room again
             if not unsure:
                 return self.transactions.may_write()

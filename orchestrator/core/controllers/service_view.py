@@ -198,7 +198,7 @@ class ServiceState:
         because their statuses show a write before the nodes' reports do."""
         own = (each.volume.target for each in anonymous.required_by_slot(self.snapshot, self.service, key))
         path = next(own, "") or self.anonymous_data_path
-        return path and f"it continues with the data at {path}"
+        return path and f"the new task takes over the anonymous volume at {path}"
 
     def has_anonymous_data_in(self, key: SlotKey) -> bool:
         return bool(anonymous.required_by_slot(self.snapshot, self.service, key))

@@ -141,7 +141,7 @@ def _is_current_step_slow(task: Task, now: float) -> bool:
 def _describe_slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) -> str:
     status = task.status
     if status.state == TASK_STATE_ASSIGNED:
-        return f"node {snapshot.nodes.name_of(task.node_id)} has not taken it yet"
+        return f"node {snapshot.nodes.name_of(task.node_id)} has not accepted it yet"
     if cause_of(status) == TASK_CAUSE_PREPARED:
         return _describe_wait_for_old_task(snapshot, task, slot, now)
     if status.health == HEALTH_STATE_UNHEALTHY:

@@ -63,7 +63,7 @@ class Placement:
         for found in sorted(self.cache.nodes_with_service(partner.id), key=rank):
             if (assigned := self.assigner.try_assign_to_node(task, found, refusals)) is not None:
                 return [assigned]
-        why = explain(refusals, self.demand) if refusals.counts else "no node has one"
+        why = explain(refusals, self.demand) if refusals.counts else "that service has no task on any node"
         return self.assigner.leave_pending(task, Waiting(f"must run beside a task of {partner.spec.name}; {why}"))
 
     def _place_with_same_ports(self, tasks: Sequence[Task], ports: tuple[PortKey, ...]) -> Iterable[Change]:

@@ -160,7 +160,7 @@ def test_an_expression_that_begins_to_hold_late_extends_the_watch() -> None:
 @pytest.mark.parametrize(
     ("state", "reason"),
     [
-        ({"holds": lambda at: True}, "alert JobsFail of shop_queue was active before"),
+        ({"holds": lambda at: True}, "alert JobsFail of shop_queue was active before the change"),
         ({"answers": False}, "Prometheus did not answer"),
         ({"scrapes": False}, "Prometheus has not scraped all new tasks"),
         ({"metrics": [], "holds": lambda at: False}, "alert JobsFail of shop_queue lacks the metric failed"),

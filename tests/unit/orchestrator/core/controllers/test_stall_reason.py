@@ -40,7 +40,7 @@ def found(*objects: Any, **fields: Any) -> str:
         (saying(task(2, NEW), 'network "db" has no free address'), 'web.2: network "db" has no free address'),
         (saying(task(2, PENDING, age=0), "no suitable node: 1 node is paused"), "web.2: no suitable node: 1 node is paused"),
         (task(2, ASSIGNED, node="n1", age=1), ""),
-        (task(2, ASSIGNED, node="n1", age=9), "web.2: node n1 has not taken it yet"),
+        (task(2, ASSIGNED, node="n1", age=9), "web.2: node n1 has not accepted it yet"),
         (saying(task(2, PREPARING, age=1), "preparing image a"), ""),
         (saying(task(2, PREPARING, age=9), "preparing image a"), "web.2: still preparing image a"),
         (saying(task(2, PREPARING, age=1), "preparing image a", "the registry is away"), "web.2: the registry is away"),

@@ -523,7 +523,7 @@ def test_sidecars_go_to_the_tasks_of_their_partner() -> None:
     web, side = revision(), revision("side")
     side.spec.task.networks.add(network="none", container="web")
     given = (*map(node, "abc"), Service(id="web", spec=web.spec), web, side, task(4, side))
-    assert message(run(snapshot(*given))[0]) == "must run beside a task of web; no node has one"
+    assert message(run(snapshot(*given))[0]) == "must run beside a task of web; that service has no task on any node"
     partners = [task(slot, web, on=on) for slot, on in enumerate("bcc", 1)]
     snap, _ = run(snapshot(*given, *partners, task(5, side), task(6, side)))
     assert sorted(places(snap)[slot] for slot in (4, 5, 6)) == ["b", "c", "c"]
