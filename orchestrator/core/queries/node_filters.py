@@ -185,7 +185,7 @@ def full_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
     service = snapshot.services.get(service_id)
     if service and (ranges := [port for port in service.spec.ports if port.further_ports and not is_ingress(port)]):
         demand = replace(demand, version=max(demand.version, needed_level(ServiceSpec(ports=ranges))))
-    if service and has_low_priority(snapshot, service.spec.name):  # see `yielding`
+    if service and has_low_priority(snapshot, service.spec.name):  # see `scheduler.preemption`
         demand = replace(
             demand, resources=Resources(generic=spec.reservations.generic, shared=spec.reservations.shared)
         )

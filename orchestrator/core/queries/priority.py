@@ -1,4 +1,4 @@
-"""Says which services have low priority. `yielding` explains what that means for their tasks. Pure."""
+"""Says which services have low priority. `scheduler.preemption` explains what that means for their tasks. Pure."""
 
 from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import Snapshot

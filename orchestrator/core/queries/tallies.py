@@ -122,7 +122,7 @@ def tally_node(snapshot: Snapshot, node: Node, without: str = "") -> NodeTally:
 
     A stopping task holds its resources until it has exited. Its slot may then keep them for the next task (`claims`).
     The resources of the revision with the id `without` are left free. So are the CPU and memory reservations of tasks
-    with low priority (see `yielding`)."""
+    with low priority (see `scheduler.preemption`)."""
     resources = node.description.resources
     made = NodeTally(node, resources.nano_cpus, resources.memory_bytes - node.description.memory_reserve_bytes, 0)
     for (revision_id, is_wanted), count in snapshot.tasks.count_resource_holders(node.id).items():
