@@ -223,7 +223,7 @@ def _newest_working_old_revision(view: ServiceView) -> str:
         for id_ in serving
         if view.is_revision_outdated(id_) and id_ in view.snapshot.revisions
     ]
-    usable = [revision for revision in old if not view.snapshot.missing(revision.spec.task)]
+    usable = [revision for revision in old if not view.snapshot.describe_missing_object(revision.spec.task)]
     return max(usable, key=lambda revision: revision.number).id if usable else ""
 
 

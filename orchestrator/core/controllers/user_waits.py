@@ -52,7 +52,7 @@ def _tasks_awaiting_user(snapshot: Snapshot, service: Service, now: float) -> li
     """The service's tasks that cannot start until a user decides about their volumes.
 
     Omits the tasks that an update is about to replace, and those that a change does not wait for."""
-    found = {task.id for task in snapshot.tasks.troubled(service.id) if needs_user(task) and is_live(task)}
+    found = {task.id for task in snapshot.tasks.with_problems(service.id) if needs_user(task) and is_live(task)}
     if not found or service.stopped or (revision := snapshot.revisions.get(service.revision_id)) is None:
         return []
     progress = measure(snapshot, service, service.update_status, now)

@@ -68,7 +68,9 @@ class NodeCache:
 
     def estimate_recount_size(self, snapshot: Snapshot) -> int:
         """Roughly how much work it is to count the changed nodes again, in groups of similar tasks."""
-        return sum(len(snapshot.tasks.loads(node_id)) for node_id in self._node_ids_to_recount(snapshot))
+        return sum(
+            len(snapshot.tasks.count_resource_holders(node_id)) for node_id in self._node_ids_to_recount(snapshot)
+        )
 
     def _node_ids_to_recount(self, snapshot: Snapshot) -> Iterable[str]:
         return self._touched if self.tallies else snapshot.nodes.ids()
