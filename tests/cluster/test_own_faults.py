@@ -56,7 +56,7 @@ def found(lab: TestLab, kind: str) -> dict[str, str]:
     return {each["name"]: each["advice"] for each in findings if each["kind"] == kind}
 
 
-@pytest.mark.logs_error("the (controller|search for problems) failed, and sets the service .* aside")
+@pytest.mark.logs_error("the (controller|search for problems) failed on the service .* and will retry")
 def test_a_swarm_contains_its_own_faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "sitecustomize.py").write_text(BUGS)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)

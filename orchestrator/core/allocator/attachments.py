@@ -16,7 +16,10 @@ from orchestrator.core.store import Change, Snapshot, Update, copy_of
 
 
 def attach_containers(snapshot: Snapshot, pool_of: Callable[[str], AddressPool | None]) -> Iterable[Change]:
-    """Allocates for new requests and releases the addresses of withdrawn ones. `pool_of` returns a network's addresses."""
+    """Gives addresses to standalone containers that request one, and releases the addresses of withdrawn requests.
+
+    `pool_of` returns the free addresses of a network.
+    """
     nodes = sorted(snapshot.nodes.with_attachments(), key=lambda node: node.id)
     owners = cache(partial(_node_ids_by_container, nodes))  # most rounds have no new request
     for node in nodes:
@@ -39,7 +42,10 @@ def attach_containers(snapshot: Snapshot, pool_of: Callable[[str], AddressPool |
 
 
 def _node_ids_by_container(nodes: Iterable[Node]) -> dict[str, str]:
-    """The id of the node of each container that has an address. A node that is down may have joined again as another one."""
+    """The id of the node of each container that has an address.
+
+    Nodes that are down are left out, because their hosts may have joined again as other nodes.
+    """
     alive = (node for node in nodes if node.status.state != NODE_STATE_DOWN)
     return {
         each.request.container_id: node.id for node in alive for each in node.attachments if each.attachment.address
@@ -53,7 +59,7 @@ def _answer_request(
     pool_of: Callable[[str], AddressPool | None],
     owners: dict[str, str],
 ) -> ContainerAttachment | None:
-    """Answers a standalone container's request with an address or an error. None while the node waits for its key.
+    """Answers a standalone container's request with an address or an error. None while the node has no encryption key.
 
     Adds the container to `owners`. Endpoints are known by the container's id, so a second node with the same id would
     replace those of the first."""
@@ -85,9 +91,10 @@ def _answer_request(
 
 
 def _lacks_key(snapshot: Snapshot, node: Node, request: AttachmentRequest, network: Network) -> bool:
-    """Whether the node lacks the key that it needs to attach the container to the network.
+    """Whether the network is encrypted, and the node does not have the WireGuard key for it yet.
 
-    A container that is attached already needs none: a restarted agent may repeat its request before it reports its key."""
+    False for a container that is attached already: a restarted agent may repeat its request before it reports its key.
+    """
     key = key_for_network(snapshot, network)
     attached = {(result.request.container_id, result.attachment.network_id) for result in node.attachments}
     return key is not None and not key.is_met_by(node) and (request.container_id, network.id) not in attached

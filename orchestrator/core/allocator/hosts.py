@@ -21,7 +21,7 @@ def ipv4(text: str) -> ipaddress.IPv4Address | None:
 
 
 def host_addresses_of(nodes: Iterable[Node]) -> list[ipaddress.IPv4Address]:
-    """The IPv4 addresses that the nodes have in their own networks."""
+    """The IPv4 addresses of the nodes' own hosts, outside the overlay networks."""
     texts = (
         text
         for description in (node.description for node in nodes)
@@ -50,7 +50,7 @@ def _parse_network(text: str) -> ipaddress.IPv4Network | None:
 def first_node_in_subnet(
     subnet: ipaddress.IPv4Network, nodes: Iterable[Node]
 ) -> tuple[Node, ipaddress.IPv4Address] | None:
-    """The first node that joined with an address in `subnet`, and that address."""
+    """Of the nodes with a host address in `subnet`, the one that joined first, and that address."""
     found = [(node, address) for node in nodes for address in host_addresses_of([node]) if address in subnet]
     return min(found, key=lambda pair: pair[0].number, default=None)
 

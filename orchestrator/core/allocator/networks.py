@@ -1,8 +1,9 @@
 """Chooses the VNIs and subnets of networks, and addresses in these subnets.
 
 A subnet is the first free one in the cluster's address pools. It never overlaps with another network, the address
-of a node, or a network of a host. If possible, it also avoids the address ranges around these (`site_of`). A part of a summary
-route (`is_summary`) is the last resort. The gateway is the first address of the subnet unless the user chose another one.
+of a node, or a network of a host. If possible, it also avoids the address ranges around these (`site_of`). As a last
+resort, it may lie inside a very wide route of a host, such as a VPN's route to 10.0.0.0/8 (`is_summary`). The gateway is the
+first address of the subnet unless the user chose another one.
 """
 
 import ipaddress
@@ -32,12 +33,13 @@ def is_encrypted(cluster: Cluster | None, spec: NetworkSpec) -> bool:
 
 
 def needs_allocation(snapshot: Snapshot, network: Network) -> bool:
+    """Whether the network lacks its VNI, subnet or gateway, or its encryption must be switched on or off."""
     is_complete = network.vni and network.subnet and network.gateway
     return not is_complete or network.encrypted != is_encrypted(snapshot.cluster, network.spec)
 
 
 class NetworkPool:
-    """Allocates free VNIs and subnets during one step. `networks` are the networks that may have one already."""
+    """Gives free VNIs and subnets to networks during one run of the allocator. Those of `networks` are taken already."""
 
     def __init__(self, snapshot: Snapshot, networks: Collection[Network], rotation: Rotation) -> None:
         self._snapshot, self._rotation = snapshot, rotation
@@ -84,7 +86,7 @@ def _candidate_subnets(snapshot: Snapshot) -> Iterator[ipaddress.IPv4Network]:
 
 
 class AddressPool:
-    """Gives out the free addresses of one network during one step."""
+    """Gives out the free addresses of one network during one run of the allocator."""
 
     def __init__(self, snapshot: Snapshot, network: Network, rotation: Rotation) -> None:
         self.network = network
@@ -126,14 +128,14 @@ class AddressPool:
         return True
 
     def take_virtual_ip(self, text: str) -> bool:
-        """Like `take_requested`, but the address may be one that the network reserves for services."""
+        """Takes the address that a service requests as its virtual IP, even a reserved one. Returns whether it was free."""
         self._reserved.discard(text)
         is_free = self.take_requested(text)
         self._reserved.add(text)
         return is_free
 
     def release(self, address: str) -> None:
-        """Releases an address that was taken in this step."""
+        """Makes an address free again that this run of the allocator took, or that a standalone container has given up."""
         self._taken.discard(address)
         self._full = False
 
@@ -155,7 +157,7 @@ def _format_ipv4(number: int) -> str:
 
 
 def needs_mesh(snapshot: Snapshot) -> bool:
-    """Whether the swarm or one of its networks is encrypted."""
+    """Whether the nodes need WireGuard tunnels, because the swarm or one of its networks is encrypted."""
     cluster = snapshot.cluster
     if cluster is not None and cluster.spec.encryption.enabled:
         return True

@@ -1,7 +1,7 @@
-"""Remembers the last number of each kind that was given out, so that freed numbers are reused as late as possible.
+"""Gives out addresses, VNIs and ports in round-robin order, so that freed numbers are reused as late as possible.
 
-This is only a hint. It stays in the leader's memory and is not replicated. A new leader continues after the newest address
-in its snapshot.
+A *cursor* is the last number that was given out from one range. Cursors are only hints. They stay in the leader's memory and
+are not replicated. A new leader continues after the newest address in its snapshot.
 """
 
 import ipaddress
@@ -18,7 +18,7 @@ FIRST_PORT, LAST_PORT = CHOSEN_PORTS
 
 @dataclass
 class Rotation:
-    """The last number that was given out for each cursor: for each network's addresses, for VNIs and for published ports."""
+    """Remembers the last number that was given out from each range: each network's addresses, the VNIs and the ports."""
 
     cursors: dict[str, int] = field(default_factory=dict)
     port_range: tuple[int, int] = (FIRST_PORT, LAST_PORT)  # inclusive

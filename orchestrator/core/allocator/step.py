@@ -7,7 +7,8 @@
   publishes ports there.
 
 A task whose allocation fails stays NEW, and its status says why. If a network is full, a task may wait for the
-address of its predecessor. The controllers then stop that task first, and nothing else gets the address.
+address of its *predecessor*, the previous task in its slot. The controllers then stop that task first, and nothing else gets
+the address.
 """
 
 from collections.abc import Iterable, Sequence
@@ -78,7 +79,10 @@ def step(
 
 
 def _predecessors(snapshot: Snapshot, task: Task) -> list[Task]:
-    """The other tasks of the slot that hold their addresses, and whose node can confirm that they have stopped."""
+    """The other tasks of the slot that may still run and so hold their addresses.
+
+    Tasks on a node that is not ready are left out, because that node cannot confirm that they have stopped.
+    """
     return [
         other
         for other in snapshot.tasks.in_slot(task.service_id, slot_key(task))
@@ -110,11 +114,11 @@ def _missing_virtual_ips(service: Service) -> dict[str, str]:
 
 
 def _why_tasks_must_wait(service: Service) -> str:
-    """Why the tasks of a service must wait for its own allocation. Empty if they need not."""
+    """Why the service's tasks must wait: it lacks a published port, or a virtual IP that it requests. Empty if neither."""
     if len(service.published_ports) != len(service.spec.ports):
         return "no published port is free between 30000 and 32767"
     lacking = _missing_virtual_ips(service)
-    return f"the address {min(lacking.values())} of its service is in use" if lacking else ""
+    return f"waits for its service's virtual IP {min(lacking.values())}, which is in use" if lacking else ""
 
 
 def _allocate_networks(snapshot: Snapshot, rotation: Rotation, faults: Faults) -> list[Change]:
@@ -141,7 +145,7 @@ class _TaskTemplate(NamedTuple):
 
 
 class _Allocation:
-    """The snapshot, and everything that this step has allocated so far."""
+    """One run of the allocator: the snapshot, and the addresses and ports that the run has given out so far."""
 
     def __init__(self, snapshot: Snapshot, now: float, rotation: Rotation) -> None:
         self.snapshot = snapshot
@@ -158,6 +162,7 @@ class _Allocation:
         return host_mode_ports(self.snapshot)
 
     def allocate_service(self, service: Service) -> Iterable[Change]:
+        """Yields the update that gives the service its published ports and virtual IPs, if they change."""
         changed = copy_of(service)
         ports = self._choose_ports(service)
         if ports is not None and ports != list(service.published_ports):
@@ -223,6 +228,7 @@ class _Allocation:
         return _TaskTemplate(networks, common)
 
     def allocate_task(self, task: Task) -> Iterable[Change]:
+        """Yields the update that gives a new task its addresses and makes it PENDING, or a status that says why it waits."""
         revision_id = task.revision_id
         if revision_id not in self._templates:
             self._templates[revision_id] = self._task_template_of(revision_id, task.service_id)
@@ -270,12 +276,14 @@ class _Allocation:
         return set_waiting_reason(self.now, task, reason)
 
     def _why_no_address(self, task: Task, full: Sequence[Network]) -> Waiting:
+        """Why the task waits for the `full` networks, and whether the previous task in its slot can free the addresses."""
         held = {one.network_id for other in _predecessors(self.snapshot, task) for one in other.attachments}
         lacking = [network for network in full if network.id not in held]
         message = f'network "{(lacking or full)[0].spec.name}" has no free address'
         return Waiting(message) if lacking else Waiting(message + TAKES_OLD_ADDRESS, TASK_CAUSE_TAKES_OLD_ADDRESS)
 
     def address_pool_of(self, network_id: str) -> AddressPool | None:
+        """The free addresses of a network. None if the network does not exist or has no subnet yet."""
         if network_id not in self.pools:
             network: Network | None = self.snapshot.networks.get(network_id)
             if network is None or not network.subnet:

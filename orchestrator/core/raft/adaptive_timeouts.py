@@ -24,7 +24,7 @@ _LATE = WINDOW // 4  # this many late responses within the window raise the dela
 
 
 class ResponseTimes:
-    """How long one member's recent answers took. Keeps the longest time per heartbeat."""
+    """How long one member took for its recent responses. Only the longest time of each heartbeat period is kept."""
 
     def __init__(self, delay: float) -> None:
         self._longest = deque([delay] * WINDOW, WINDOW)
@@ -38,6 +38,7 @@ class ResponseTimes:
             self._longest[-1] = max(self._longest[-1], seconds)
 
     def delay(self) -> float:
+        """The member's typical delay in seconds: the time that its slowest quarter of recent responses reached."""
         return sorted(self._longest)[-_LATE]
 
 
@@ -66,7 +67,7 @@ class AdaptiveTimings:
         self.delay = delay
 
     def adjust(self, others: Iterable[str], needed: int) -> bool:
-        """Chooses the timings. True if they changed.
+        """Scales the timings to the delay of the slowest member of the fastest majority. Returns whether they changed.
 
         `others` are the connected voters. `needed` of them make a majority together with this member.
         """

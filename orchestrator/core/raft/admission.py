@@ -1,9 +1,9 @@
-"""Lets managers join and leave the log.
+"""Lets a manager ask to become a Raft member, or to stop being one.
 
 A new manager proves its identity with its certificate (role manager) and sends its address. It may ask any member:
-followers respond with the leader's address. The leader adds the manager as a learner, brings it up to date, promotes it to a
-voter, and then responds. A manager may repeat the request safely: the leader then only updates its address. If it has started
-a new log, the leader first removes the member with the old one.
+followers respond with the leader's address. The leader adds the manager as a *learner*, a member without a vote. It brings
+the learner up to date, promotes it to a voter, and then responds. A manager may repeat the request safely: the leader then only
+updates its address. If the manager has lost its log and started a new one, the leader first removes the old member.
 
 Any manager that gets the request also tries the address in it, so that managers find each other without a leader.
 """
@@ -164,7 +164,7 @@ class MembershipService(rpc.RaftMembershipServicer):
     async def Join(
         self, request: pb.RaftJoinRequest, context: grpc.aio.ServicerContext[Any, Any]
     ) -> pb.RaftMembershipResponse:
-        """Adds the caller."""
+        """Adds the calling manager as a member, unless its version is too old or the swarm does not want it as a manager."""
         if not request.address.rpartition(":")[0]:
             raise InvalidArgument(f"{request.address!r} is not an address of the form HOST:PORT")
         supported, required = max(1, request.feature_level), self._member_node.config.required_level()
@@ -185,7 +185,7 @@ class MembershipService(rpc.RaftMembershipServicer):
     async def Leave(
         self, request: pb.RaftLeaveRequest, context: grpc.aio.ServicerContext[Any, Any]
     ) -> pb.RaftMembershipResponse:
-        """Removes the caller."""
+        """Removes the calling manager from the members."""
         caller = _authenticated_caller_id(context)
 
         async def remove() -> None:
@@ -197,10 +197,11 @@ class MembershipService(rpc.RaftMembershipServicer):
     async def List(
         self, request: pb.RaftListRequest, context: grpc.aio.ServicerContext[Any, Any]
     ) -> pb.RaftMembershipResponse:
-        """The members as this manager knows them."""
+        """Returns the members as this manager knows them, and the feature level that it supports."""
         return self._build_response(done=True)
 
     async def _run_if_leader(self, action: Callable[[], Awaitable[None]]) -> pb.RaftMembershipResponse:
+        """Runs `action` if this manager is the leader and is ready. Otherwise the response names the leader, if known."""
         if not self._member_node.leadership().ready:
             return self._build_response(done=False)
         await action()

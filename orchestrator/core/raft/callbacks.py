@@ -15,10 +15,10 @@ class Background(Protocol):
 
 
 class Observer(Protocol):
-    """Gets the core's events. Its methods run on the tick thread and must return at once."""
+    """Gets the events of the Raft protocol. Its methods run on the protocol's thread and must return at once."""
 
     def disk_sync_started(self, peers: list[str], message: pb.RaftMessage) -> None:
-        """The tick thread starts to sync the disk, and sends nothing until `disk_ended`.
+        """Called before the journal is synced. The protocol sends nothing until `disk_sync_ended`.
 
         Meanwhile the observer may send `message` to `peers`, to show that this member is alive.
         """

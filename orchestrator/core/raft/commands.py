@@ -1,6 +1,6 @@
-"""Appends proposals to the leader's log, applies committed entries and answers the callers (fixes defects I and M).
+"""Appends proposals to the leader's log, applies committed entries and answers the callers.
 
-The letters name defects of `pysyncobj`, which docs/internals/raft.md lists.
+It fixes two defects of `pysyncobj` that docs/internals/raft.md lists: entries that apply twice (I), and lost commands (M).
 
 Every proposal gets exactly one response: the result of its entry, an error if it was not written, or OutcomeUnknown if
 this member can no longer find out.
@@ -48,9 +48,10 @@ class Commands(Handover):
         self.links.post(_wake_tick_thread)
 
     def _checkCommandsToApply(self) -> None:
-        """Takes the queued commands, a bounded number per tick.
+        """Appends or refuses the queued commands, a bounded number per tick.
 
-        This overrides the library, which loses track of commands that it forwards to the leader (defect M)."""
+        This overrides the library, which loses track of commands that it forwards to the leader (defect M).
+        """
         if self.is_handing_over() and self.role is RaftRole.LEADER:
             return  # the commands stay queued until the handover has ended
         commands, taken = self.command_queue(), 0
@@ -66,10 +67,11 @@ class Commands(Handover):
         self.links.post(_wake_tick_thread)  # wake the next tick: the queue may hold more
 
     def _append_or_refuse(self, command: bytes, proposal: Proposal) -> None:
+        """Appends a command to the log, unless this member is not the leader or a full disk prevents the write."""
         if self.role is not RaftRole.LEADER:
             leader = self.leader_node
-            where = f"manager {leader.id} does" if leader is not None else "no leader is known at the moment"
-            proposal.end(NotLeader(f"this manager does not lead, {where}; nothing was written, repeat it"))
+            where = f"manager {leader.id} is" if leader is not None else "and no leader is known at the moment"
+            proposal.end(NotLeader(f"this manager is not the leader, {where}; nothing was written, repeat it"))
         elif self.full_disk_reason:
             proposal.end(DiskFull(f"{self.full_disk_reason}; nothing was written"))
         else:
@@ -81,6 +83,7 @@ class Commands(Handover):
                 self._append_proposal(command, proposal)
 
     def _append_proposal(self, command: bytes, proposal: Proposal) -> bool:
+        """Appends the command to the log, where the proposal waits for its commit. False if the caller has given up."""
         if not proposal.begin():
             return False
         proposal.index = self.last_index + 1
@@ -129,11 +132,11 @@ class Commands(Handover):
         )
 
     def _apply_command(self, command: bytes, index: int) -> Committed | SwarmError:
-        """Applies one command.
+        """Applies one command to the state machine.
 
-        The state machine raises SwarmError for an entry that it must not apply, and this member stops. Any other
-        exception is a bug in a deterministic function, so it happens on every member alike. The members stay equal if
-        they all continue; if they stopped, the cluster could never get past this entry.
+        The state machine raises SwarmError for an entry that it must not apply, and this member stops. Any other exception
+        is a bug in a deterministic function, so it happens on every member alike. The members stay equal if they all
+        continue; if they stopped, the cluster could never get past this entry.
         """
         try:
             return Committed(index, self.machine.apply(index, command))
@@ -166,6 +169,7 @@ class Commands(Handover):
                 proposal.deadline = min(proposal.deadline, until)
 
     def _fail_all_proposals(self) -> None:
+        """Answers every unfinished proposal with an error, because this member stops."""
         self._fail_held_writes(handed_over=False)
         for waiting in list(self.waiting_proposals().values()):
             for _, proposal in waiting:
@@ -179,7 +183,7 @@ class Commands(Handover):
                 _, proposal = self.command_queue().get_nowait()
             except queue.Empty:
                 return
-            proposal.end(Unavailable("this manager stops; nothing was written, repeat it"))
+            proposal.end(Unavailable("this manager is shutting down; nothing was written, try again"))
 
 
 def _wake_tick_thread() -> None:

@@ -1,9 +1,10 @@
 """Takes snapshots when the log has grown, and installs snapshots from the leader.
 
-It fixes defects A and O of `pysyncobj` for snapshots (see docs/internals/raft.md).
+It fixes two defects of `pysyncobj` that docs/internals/raft.md lists: unverified entries that a snapshot commits (A), and
+snapshots that block the protocol (O).
 
-The tick thread only takes the state machine's copy-on-write view, and shortens the log once the file is durable.
-Writing, checking and restoring run in the background, one at a time.
+The *tick thread*, which runs the protocol, only takes the state machine's copy-on-write view, and shortens the log once the
+file is durable. Writing, checking and restoring run in the background, one at a time.
 """
 
 import logging
@@ -74,6 +75,10 @@ class Compaction(Configurations):
             self.take_snapshot()
 
     def _is_log_quiet(self) -> bool:
+        """Whether the log has hardly grown since the last check, and all its entries are applied.
+
+        It checks at most once a second, and returns False in between.
+        """
         (then, before), (seconds, growth) = self._checked, _QUIET
         if self.clock() < then + seconds:
             return False
@@ -81,7 +86,7 @@ class Compaction(Configurations):
         return self.journal.bytes_in_memory - before < growth and self.applied_index() == self.last_index
 
     def take_snapshot(self, done: Callable[[SwarmError | None], None] | None = None) -> None:
-        """Stores the applied state in the background."""
+        """Writes the applied state to a snapshot file in the background, and then drops the entries that the file covers."""
         index, term, configuration, produce = self.capture_applied_state()
         self._snapshot_busy, began = True, self.clock()
 
@@ -162,6 +167,7 @@ class Compaction(Configurations):
         self._background(restore, on_restored)
 
     def _finish_installing(self, snapshot: SnapshotFile) -> None:
+        """Updates the log, the indexes and the members to match a snapshot that the state machine has just restored."""
         self.snapshot = snapshot
         ours = self.entry(snapshot.index)
         if ours is None or ours[2] != snapshot.term:
@@ -177,7 +183,7 @@ class Compaction(Configurations):
         self._acknowledge_snapshot(snapshot.index)
 
     def _acknowledge_snapshot(self, index: int) -> None:
-        """Acknowledges entries up to `index`. They are applied, hence committed, hence equal to the leader's log."""
+        """Tells the leader that our log equals its own up to `index`. That is true, because those entries are committed."""
         if self.leader_node is not None and self.role is RaftRole.FOLLOWER:
             full = self._is_disk_full()
             response = pb.AppendResponse(term=self.term, success=True, match_index=index, disk_full=full)

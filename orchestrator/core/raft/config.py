@@ -44,7 +44,11 @@ class Timings:
             raise ValueError("the election timeout must be longer than three heartbeats, and a range")
 
     def scaled_by(self, factor: float) -> Timings:
-        """All timings but `quiet`, multiplied by `factor`. Slow managers pause briefly, so that they measure often."""
+        """A copy with all timeouts multiplied by `factor`, except `quiet`.
+
+        Unless the factor is 1, `quiet_periods` becomes 1. Slow managers thus pause their heartbeats only briefly, and
+        measure their delays often.
+        """
         scaled = {each.name: getattr(self, each.name) * factor for each in fields(self)}
         return replace(Timings(**scaled), quiet=self.quiet, quiet_periods=self.quiet_periods if factor == 1 else 1)
 
@@ -72,7 +76,7 @@ class CompactionPolicy:
     def is_due(self, entries: int, bytes_: int) -> bool:
         """Whether the log has grown enough for a snapshot.
 
-        A snapshot costs as much as the state is large, so a few large entries alone do not trigger one at once.
+        The cost of a snapshot grows with the whole state, so a few large entries alone do not trigger one at once.
         """
         return (
             entries >= (self.chosen_entries() or self.entries)

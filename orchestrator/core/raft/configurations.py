@@ -1,4 +1,4 @@
-"""Changes the members of the running log, on the tick thread. `membership` states the rules.
+"""Adds, promotes and removes Raft members while the log runs. A *configuration* is the complete list of members.
 
 It fixes defect K of docs/internals/raft.md: `pysyncobj` allows two changes of members at once.
 
@@ -52,7 +52,10 @@ class Configurations(Replication):
     # ---- changes
 
     def change_configuration(self, change: Change, proposal: Proposal) -> None:
-        """Appends the configuration that `change` makes of the current one, unless another change is under way."""
+        """Appends the list of members that `change` computes from the current one.
+
+        The proposal fails if this member is not the leader, or if the previous change is not committed yet.
+        """
         try:
             self._append_configuration(change, proposal)
         except SwarmError as error:
@@ -60,26 +63,25 @@ class Configurations(Replication):
 
     def _append_configuration(self, change: Change, proposal: Proposal) -> None:
         if self.role is not RaftRole.LEADER:
-            raise Unavailable("this manager does not lead; nothing was changed, repeat it")
+            raise Unavailable("this manager is not the leader; nothing was changed, try again")
         if not self._is_ready_leader() or self.history.current_index > self.commit_index:
-            raise FailedPrecondition("another change of the managers is under way; repeat it when that has ended")
+            raise FailedPrecondition("another change of the managers is under way; try again when it has finished")
         changed = change(self.history.current)
         if changed == self.history.current:
             proposal.begin()
             proposal.end(Committed(self.history.current_index, b""))
             return
         if self.own_id not in membership.voters(changed):
-            raise FailedPrecondition("a leader cannot remove itself; it hands leadership over first")
+            raise FailedPrecondition("the leader cannot remove itself; first make another manager the leader")
         command = membership.encode(changed)
         self.journal.reserve(len(command))
         if self._append_proposal(command, proposal):
             self.configuration_appended(self.last_index, changed)
 
     def _promote_learners(self) -> None:
-        """Promotes a learner that has caught up to a voter.
+        """Promotes a learner (a member without a vote) to a voter if it has caught up with the log.
 
-        The learner must hold the log entry that added it, because a member votes only if its own configuration lists
-        it.
+        The learner must hold the log entry that added it, because a member votes only if its own configuration lists it.
         """
         if not self._is_ready_leader() or self.history.current_index > self.commit_index:
             return
@@ -93,6 +95,7 @@ class Configurations(Replication):
                 return
 
     def configuration_appended(self, index: int, configuration: pb.RaftConfiguration) -> None:
+        """Puts the list of members in entry `index` into force, without waiting for its commit."""
         self.history.add(index, configuration)
         self._adopt_configuration()
 
@@ -106,7 +109,7 @@ class Configurations(Replication):
         self._adopt_configuration()
 
     def _adopt_configuration(self) -> None:
-        """Adapts the links and the library's sets to the configuration in force."""
+        """Connects to new members, disconnects from removed ones, and updates the library's sets of voters and learners."""
         configuration = self.history.current
         wanted = {m.node_id: m for m in configuration.members if m.node_id != self.own_id}
         for node in self.peers():

@@ -3,13 +3,13 @@
 `Core` is the last of a chain of subclasses, each with one subject and one module: engine, elections, replication,
 configurations, compaction, handover, commands and quiet. This one fixes the defects E, H, I and K of docs/internals/raft.md.
 
-Everything here runs on one thread, in ticks. Each tick wraps the library's own (`SyncObj._onTick`):
+Everything here runs on one thread, the *tick thread*. A *tick* is one pass of its loop, around the library's `SyncObj._onTick`:
 
 1. Deliver received messages, and decide whether an election may start (elections.py).
 2. Run the library's tick: start an election if allowed, count commits, check the quorum, apply, send heartbeats, take
    commands.
 3. Send new entries, *then* sync the journal, *then* release acknowledgements and count our own copy. So the followers
-   write at the same time as the leader. Afterwards settle reads and publish who leads.
+   write at the same time as the leader. Afterwards answer reads and publish who leads.
 4. Wait for the next event or deadline.
 
 The order in step 3 makes acknowledgements true: no acknowledgement leaves before its records are synced.
@@ -153,6 +153,7 @@ class Core(HeartbeatPauses):
         self.links.deliver(seconds)
 
     def _end_of_tick(self) -> None:
+        """Sends new entries, syncs the journal, and only then sends acknowledgements and answers reads."""
         if self.role is RaftRole.LEADER:
             self._send_due_messages()
         else:
@@ -167,7 +168,7 @@ class Core(HeartbeatPauses):
         self._publish_leadership()
 
     def _sync_journal(self) -> None:
-        """Syncs the journal. The observer can notify the other members meanwhile that this one is alive."""
+        """Syncs the journal. Meanwhile the observer sends keepalives, so that this member does not look dead."""
         if not self.journal.dirty:
             return
         leader = self.leader_node
@@ -186,6 +187,7 @@ class Core(HeartbeatPauses):
             self._observer.disk_sync_ended()
 
     def _send_due_messages(self) -> None:
+        """Does a leader's work at the end of a tick: confirms reads, promotes learners, and sends new entries and commits."""
         if self._reads.has_new_reads and self._is_ready_leader():
             self._reads.request_confirmation(self.sequence + 1, self.commit_index)
             self._SyncObj__sendAppendEntries()
@@ -210,15 +212,19 @@ class Core(HeartbeatPauses):
         return self.role is RaftRole.LEADER and own_entry is not None and self.applied_index() >= own_entry
 
     def is_current(self) -> bool:
-        """Whether this member keeps up with a leader, or leads and is ready. See `Consensus.is_current`."""
+        """Whether this member's state is up to date: it is a ready leader, or it has caught up with the current leader.
+
+        A follower has caught up once it has applied all entries that were committed when it first heard from that leader.
+        """
         start = self.current_from
         return self._is_ready_leader() or (start is not None and self.applied_index() >= start)
 
     def is_follower_with_full_disk(self) -> bool:
-        """Whether this follower falls behind, because its disk is full."""
+        """Whether this member is a follower that refuses entries, because its disk has no room for them."""
         return self.role is RaftRole.FOLLOWER and self._no_room_for is not None
 
     def _publish_leadership(self) -> None:
+        """Notifies the observer if the term, the leader or this member's role has changed."""
         leader = self.leader_node
         if leader is None:
             self.current_from = None
@@ -280,7 +286,7 @@ class Core(HeartbeatPauses):
         return self.links.transmit(node_id, message)
 
     def _measure_delays(self, node_id: str, message: pb.RaftMessage) -> None:
-        """Updates the measured delays from a message."""
+        """Measures how long a member took to respond, from the times in its message, and adopts a leader's delay."""
         now = self.clock()
         # One response may serve several requests: measure the oldest, but forget it if no response came for a while.
         waits = message.sent - _RESPONSE_WINDOW < self._asked.get(node_id, 0) <= message.sent
@@ -293,6 +299,7 @@ class Core(HeartbeatPauses):
             self.adjust_timings()
 
     def _member_node(self, node_id: str) -> MemberNode:
+        """The library's object for the member with this id, or a new one if our configuration does not list it."""
         for node in self.peers():
             if node.id == node_id:
                 return node
@@ -380,8 +387,8 @@ class Core(HeartbeatPauses):
     def single_voter_read_index(self) -> int | None:
         """Returns the applied index if a read needs no confirmation by other members. Any thread may call this.
 
-        That is so if this member was the only voter at the end of its last tick, and had applied all that the log
-        has now. No other member can lead before an entry of this log gives it a vote.
+        A read needs none if this member was the only voter at the end of its last tick, and has applied its whole log. No
+        other member can lead before an entry of this log gives it a vote.
         """
         index = self._applied_alone
         return index if index is not None and index == self.last_index else None

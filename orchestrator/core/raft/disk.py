@@ -96,9 +96,10 @@ class LocalFile:
             self._descriptor = -1
 
     def _as_disk_full_error(self, error: OSError) -> Exception:
+        """DiskFull if `error` means that the disk is full, and otherwise `error` itself."""
         if is_disk_full(error):
             return DiskFull(
-                f"the disk that holds {self._path.parent} is full; free some space, writes are accepted again then"
+                f"the disk that holds {self._path.parent} is full; free some space, and the manager will accept writes again"
             )
         return error
 

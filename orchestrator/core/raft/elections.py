@@ -12,10 +12,10 @@ recently. So a member that returns from a partition never deposes a healthy lead
   process closes its connections. Pre-votes make a false alarm harmless.
 * A member that was itself stopped or starved of CPU waits for another election timeout before it blames the leader.
 * If the leader is silent but its kernel still accepts connections for it, its process only gets too little CPU
-  time (see `swarm.rpc.probe`). Its followers then wait for `adaptive.longest`. A leader treats its followers in the same way.
+  time (see `swarm.rpc.probe`). Its followers then use the longest timeouts. A leader treats its followers in the same way.
 * Some members never become candidates: learners, members that install a snapshot, and members whose disk has no room
   for a vote.
-* A member neither campaigns nor votes unless its own configuration lists it with its log. A manager that starts a new log
+* A member neither campaigns nor votes unless its own list of members has it, with its log's id. A manager with a new log
   has forgotten its vote and the entries that it acknowledged. It must not help an outdated candidate.
 """
 
@@ -63,7 +63,7 @@ class Elections(Engine):
         raise NotImplementedError
 
     def installing_index(self) -> int | None:
-        """The last entry of the snapshot that is being installed, or None."""
+        """The index of the last entry in the snapshot that is being installed, or None."""
         raise NotImplementedError
 
     def is_installing(self) -> bool:
@@ -80,10 +80,11 @@ class Elections(Engine):
     # ---- campaigning
 
     def is_in_own_configuration(self) -> bool:
-        """Whether this member's own configuration lists it, with its log."""
+        """Whether the newest list of members in this member's log includes itself, with the id of this log."""
         return membership.has_member(self.history.current, self.own_id, self.selfNode.log_id)
 
     def is_electable(self) -> bool:
+        """Whether this member may become a candidate: it is a voter, installs no snapshot, and has disk space for a vote."""
         return (
             self.own_id in membership.voters(self.history.current)
             and self.is_in_own_configuration()
@@ -96,7 +97,7 @@ class Elections(Engine):
         return (len(self.voter_nodes & self.connected) + 1) * 2 > len(self.voter_nodes) + 1
 
     def _check_quorum_or_start_election(self, now: float) -> None:
-        """Decides before each library tick whether this leader stays leader, or whether an election begins."""
+        """Runs before each tick. A leader without a quorum steps down, and a follower without a leader asks for pre-votes."""
         self._extend_timeouts_after_own_stall(now)
         self.adjust_timings()
         if self.role is RaftRole.LEADER:
@@ -132,6 +133,7 @@ class Elections(Engine):
             self._ask_prevotes()
 
     def _extend_timeouts_after_own_stall(self, now: float) -> None:
+        """Gives the other members more time if this process was itself stopped, because their silence then proves nothing."""
         last, self._last_tick = self._last_tick, now
         if last is None:
             return
@@ -171,6 +173,7 @@ class Elections(Engine):
         self.election_deadline = now + self._SyncObj__generateRaftTimeout()
 
     def _ask_prevotes(self) -> None:
+        """Asks the voters whether they would vote for this member in the next term. This changes nobody's term."""
         self._prevote_term = self.term + 1
         self._prevotes = set()
         if not self.voter_nodes:
@@ -231,6 +234,7 @@ class Elections(Engine):
         self.send_message(node.id, pb.RaftMessage(vote=vote))
 
     def _has_live_leader(self) -> bool:
+        """Whether this member is the leader, has heard from the leader recently, or knows that its process is alive."""
         if self.role is RaftRole.LEADER:
             return True
         now = self.clock()

@@ -75,12 +75,12 @@ class MemberNode(Node):  # type: ignore[misc]
 
 
 def check_library(directory: Path | None = None) -> None:
-    """Raises InternalError unless the installed library is the audited one."""
+    """Raises InternalError unless the installed files of `pysyncobj` have the checksums of the version that we reviewed."""
     directory = directory or Path(library.__file__).parent
     for name, digest in AUDITED.items():
         if hashlib.sha256((directory / name).read_bytes()).hexdigest() != digest:
             raise InternalError(
-                f"pysyncobj's {name} is not the one of version 0.3.17 that swarmctl corrects; "
+                f"pysyncobj's {name} differs from that of version 0.3.17, on which swarmctl depends; "
                 "install pysyncobj==0.3.17 unmodified"
             )
 
@@ -158,7 +158,7 @@ class Engine(SyncObj):  # type: ignore[misc]
         others = [node.id for node in self.voter_nodes & self.connected]
         if self.adaptive.adjust(others, (len(self.voter_nodes) + 1) // 2):
             log.info(
-                "managers react within %.2f s: elections begin after %.1f s",
+                "managers respond within %.2f s, so the election timeout is now %.1f s",
                 self.adaptive.delay,
                 self.timings.election_max,
             )
@@ -241,24 +241,28 @@ class Engine(SyncObj):  # type: ignore[misc]
 
     @property
     def next_index(self) -> dict[MemberNode, int]:
+        """For each peer, the index of the next entry that the leader will send to it."""
         return self._SyncObj__raftNextIndex  # type: ignore[no-any-return]
 
     @property
     def match_index(self) -> dict[MemberNode, int]:
+        """For each peer, the index up to which its log is known to equal the leader's."""
         return self._SyncObj__raftMatchIndex  # type: ignore[no-any-return]
 
     @property
     def last_response(self) -> dict[MemberNode, float]:
+        """For each peer, the time at which it last responded to the leader."""
         return self._SyncObj__lastResponseTime  # type: ignore[no-any-return]
 
     def waiting_proposals(self) -> dict[int, list[tuple[int, Any]]]:
-        """Index → (term, proposal): the proposals that wait for each entry."""
+        """The proposals that wait for the commit of each log index, each with the term in which it was appended."""
         return self._SyncObj__commandsWaitingCommit  # type: ignore[no-any-return]
 
     def command_queue(self) -> Any:
         return self._SyncObj__commandsQueue
 
     def next_heartbeat(self) -> float:
+        """The time at which the leader next sends to its followers."""
         return float(self._SyncObj__newAppendEntriesTime)
 
     def set_next_heartbeat(self, when: float) -> None:
@@ -268,6 +272,7 @@ class Engine(SyncObj):  # type: ignore[misc]
 
     @property
     def base_index(self) -> int:
+        """The index of the log's first entry. It was applied long ago, and only its index and term still matter."""
         return self.journal[0][1]
 
     @property
@@ -284,7 +289,7 @@ class Engine(SyncObj):  # type: ignore[misc]
         return self.journal[position] if 0 <= position < len(self.journal) else None
 
     def entries(self, first: int, count: int, max_bytes: int) -> list[Entry]:
-        """Entries from `first` on: at most `count`, and no more once they reach `max_bytes`."""
+        """The entries from index `first` on, at most `count`. The list ends with the entry that reaches `max_bytes`."""
         position, total = first - self.base_index, 0
         found: list[Entry] = []
         for entry in self.journal[position : position + count]:

@@ -14,7 +14,7 @@ RETRY = 5.0  # seconds until the next attempt after a failed handover
 
 @dataclass(frozen=True)
 class Voter:
-    """A voter as the leader sees it. The leader itself is one too."""
+    """A voting member as the leader sees it: whether it responds, and whether its disk is full. The leader is one too."""
 
     node_id: str
     address: str

@@ -1,8 +1,8 @@
 """Hands leadership to another voter: on request, before a planned stop, or if the leader's disk is full.
 
 During a handover the leader accepts no commands: they stay queued until it has ended. If the leader's disk has no room
-for a write, the write waits until another member leads, and its caller is redirected there. `full_disks` decides what full
-disks mean.
+for a write, the write waits until another member leads, and its caller is redirected there. `full_disks` chooses that
+member, or decides that the write must fail.
 """
 
 import logging
@@ -60,16 +60,18 @@ class Handover(Compaction):
     ) -> None:
         """Hands leadership to a voter that has caught up. `done` gets None on success, or an error."""
         if self.role is not RaftRole.LEADER:
-            done(Unavailable("this manager does not lead"))
+            done(Unavailable("this manager is not the leader"))
             return
         if self._transfer is not None:
-            done(FailedPrecondition("leadership is being handed over already"))
+            done(FailedPrecondition("the leader is already handing over to another manager; try again in a moment"))
             return
         candidates = [node for node in self.peers() if node in self.voter_nodes and node in self.connected]
         if node_id is not None:
             candidates = [node for node in candidates if node.id == node_id]
         if not candidates:
-            done(FailedPrecondition("there is no other manager that could lead now"))
+            done(
+                FailedPrecondition("there is no other manager that could lead now; check them with `swarmctl node ls`")
+            )
             return
         able = {voter.node_id for voter in self._voters_with_disk_state() if voter.can_write}
         target = max(
@@ -80,6 +82,7 @@ class Handover(Compaction):
         self._advance_handover()
 
     def _advance_handover(self) -> None:
+        """Asks the chosen voter to take over as soon as it has the whole log, and gives up if it misses the deadline."""
         transfer = self._transfer
         if transfer is None:
             return
@@ -93,7 +96,7 @@ class Handover(Compaction):
             self.send_message(transfer.target.id, pb.RaftMessage(timeout_now=pb.TimeoutNow(term=self.term)))
 
     def _finish_handover(self) -> None:
-        """Ends the handover: this member no longer leads."""
+        """Reports a handover as successful, because this member is no longer the leader."""
         if self._transfer is not None:
             transfer, self._transfer = self._transfer, None
             transfer.done(None)
@@ -122,6 +125,7 @@ class Handover(Compaction):
             self._held.append((proposal, error))
 
     def _fail_held_writes(self, *, handed_over: bool) -> None:
+        """Fails the writes that waited for a handover: with NotLeader if it succeeded, and otherwise with DiskFull."""
         held, self._held = self._held, []
         if held and not handed_over:
             self._no_hand_over_before = self.clock() + full_disks.RETRY

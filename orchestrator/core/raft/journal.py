@@ -1,6 +1,6 @@
-"""Stores the log, the term and the vote on disk (fixes defects E, F, G and J of docs/internals/raft.md).
+"""Stores the log, the term and the vote on disk, as records in a series of files called *segments*.
 
-Rules:
+These rules fix the defects E, F, G and J of `pysyncobj` (see docs/internals/raft.md):
 
 1. The journal is append-only. A truncation is a record and overwrites nothing. Old segments are removed whole, oldest
    first. So a crash between any two writes leaves a readable journal.
@@ -42,7 +42,7 @@ def _segment_name(sequence: int) -> str:
 
 
 class Journal(LibraryJournal):  # type: ignore[misc]
-    """Stores the log, the term and the vote on disk, by the rules in the module's description. Used by one thread."""
+    """Stores the log, the term and the vote in append-only files. Records are durable after `sync`. Used by one thread."""
 
     def __init__(
         self,
@@ -95,6 +95,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._segments[-1].highest_index = max(self._segments[-1].highest_index, idx)
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
+        """Drops the entries from position `entryFrom` of the list on. On disk, this only appends a record."""
         if entryFrom >= len(self._entries):
             return
         if entryFrom < 1:
@@ -161,6 +162,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
 
     @property
     def dirty(self) -> bool:
+        """Whether some records are not synced yet."""
         return bool(self._pending)
 
     @property
@@ -200,7 +202,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         return True
 
     def reset(self, index: int, term: int, configuration: pb.RaftConfiguration) -> None:
-        """Replaces the whole log by a synced snapshot."""
+        """Empties the log, and restarts it after a snapshot that ends at entry `index` and is already synced."""
         self._entries = [(NO_OP, index, term)]
         self.bytes_in_memory = 1
         self._commit_index = max(self._commit_index, index)
@@ -246,6 +248,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
     # ---- writing
 
     def _queue_record(self, kind: Kind, payload: bytes, index: int, term: int) -> None:
+        """Adds a record to those that the next `sync` writes."""
         data = self._encode_record(
             JournalRecord(kind, self._next_sequence, self._synced_sequence, index, term, payload)
         )
@@ -270,6 +273,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._offset += len(data)
 
     def _allocate_ahead(self, more: int) -> None:
+        """Allocates disk space for the queued records and `more` bytes. Raises DiskFull."""
         needed = self._offset + self._pending_bytes + more
         if needed > self._allocated:
             assert self._file is not None
@@ -278,10 +282,12 @@ class Journal(LibraryJournal):  # type: ignore[misc]
             self._allocated = target
 
     def _allocate_spare_space(self) -> None:
+        """Allocates extra space if the disk has it, so that the log can still grow when another program fills the disk."""
         with suppress(DiskFull):
             self._allocate_ahead(self._spare_bytes)
 
     def _build_checkpoint(self, configuration: pb.RaftConfiguration | None = None) -> pb.RaftJournalCheckpoint:
+        """Summarises the journal so far (term, vote, commit index, last entry), so that older segments can be removed."""
         _, index, term = self._entries[-1]
         return pb.RaftJournalCheckpoint(
             term=self._term,
@@ -337,7 +343,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
             log.warning("no room for a new journal segment; the current one stays in use")
 
     def _remove_obsolete_segments(self) -> None:
-        """Removes the oldest segments if all their entries are older than the log's base (defects F and G)."""
+        """Removes the oldest segment files if a snapshot has replaced all their entries."""
         removed = False
         while len(self._segments) > 1 and self._segments[0].highest_index <= self._entries[0][1]:
             # The next segment holds the base, or names it in its checkpoint; `Replay` reads both.
@@ -348,6 +354,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
             self._directory.sync()
 
     def _reopen_last_segment(self, scan: SegmentScan) -> None:
+        """Opens the last segment for writing, and cuts off what a crash left half written."""
         name = self._segments[-1].name
         file = self._directory.open(name)
         size = file.size()

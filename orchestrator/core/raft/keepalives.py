@@ -1,9 +1,9 @@
 """Keeps a member from looking dead while its disk is slow.
 
-The tick thread syncs the journal itself, and a busy disk may block it for longer than an election timeout. Meanwhile
-this thread sends keepalives: a leader to its followers, a follower to its leader. These
-messages carry the term, but they acknowledge and commit nothing, and confirm no reads. It stops after
-LONGEST seconds, because the others must replace a member whose disk hangs permanently.
+The protocol's thread syncs the journal itself, and a busy disk may block it for longer than an election timeout. Meanwhile
+another thread sends keepalives: a leader to its followers, a follower to its leader. These
+messages carry the term, but they acknowledge and commit nothing, and confirm no reads. The thread stops after
+MAX_KEEPALIVE_SECONDS, because the others must replace a member whose disk hangs permanently.
 """
 
 import threading
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from swarm.v1 import raft_pb2 as pb
 
-MAX_KEEPALIVE_SECONDS = 10.0  # seconds
+MAX_KEEPALIVE_SECONDS = 10.0
 
 
 @dataclass(frozen=True)
@@ -23,7 +23,7 @@ class _PendingSync:
 
 
 class KeepaliveSender:
-    """Sends keepalives for a blocked tick thread, which calls `begin` and `end`."""
+    """Sends keepalives from its own thread while the protocol's thread waits for the disk, between `begin` and `end`."""
 
     def __init__(
         self, transmit: Callable[[str, pb.RaftMessage], bool], period: float, clock: Callable[[], float]

@@ -1,7 +1,7 @@
 """The network as the core sees it. `transport` implements it with gRPC, the tests with a simulated network.
 
 An implementation delivers messages in order in each direction, each at most once, and reports losses as `link_down`.
-All events are handled on the tick thread; other threads only call `post`.
+All events are handled on the *tick thread*, which runs the protocol; other threads only call `post`.
 """
 
 import queue
@@ -20,7 +20,7 @@ _MAX_EVENTS_PER_WAIT = 256  # after these the tick continues: a flood of message
 
 
 class Receiver(Protocol):
-    """The core, as its links see it. All methods run on the tick thread."""
+    """The methods of `Core` that the network calls. All of them run on the thread of the Raft protocol."""
 
     def message_received(self, node_id: str, message: pb.RaftMessage) -> None: ...
 
@@ -64,12 +64,14 @@ class Links(Transport):  # type: ignore[misc]
         if node_id in self.lost:
             raise PermissionDenied(f"the swarm was recovered without manager {node_id}")
         if not membership.is_same_log(requested_log_id, self.log_id):
-            raise FailedPrecondition("this manager has begun a new log and is another member now")
+            raise FailedPrecondition(
+                "this manager has started a new Raft log, but the call was meant for its previous log"
+            )
 
     # ---- the library's side
 
     def send(self, node: MemberNode, message: dict[str, Any]) -> bool:
-        """Sends the library's request for votes."""
+        """Converts the library's request for a vote to our message, and sends it."""
         assert self.receiver is not None and message["type"] == "request_vote", message
         request = pb.RequestVote(
             term=message["term"], last_log_index=message["last_log_index"], last_log_term=message["last_log_term"]
@@ -91,7 +93,7 @@ class Links(Transport):  # type: ignore[misc]
         raise NotImplementedError
 
     def transmit_snapshot(self, node_id: str, snapshot: SnapshotFile, term: int) -> bool:
-        """Starts to send a snapshot beside the messages. `snapshot_transfer_ended` reports the result."""
+        """Starts to send a snapshot, separately from the messages. `snapshot_transfer_ended` reports the result."""
         raise NotImplementedError
 
     def is_process_alive(self, node_id: str, timeout: float) -> bool | None:
@@ -112,7 +114,7 @@ class Links(Transport):  # type: ignore[misc]
         self._inbox.put((action, arguments))
 
     def deliver(self, timeout: float) -> None:
-        """Waits for the first event, then handles what has arrived. Runs on the tick thread."""
+        """Waits up to `timeout` seconds for an action from `post`, and runs those that have arrived, on the tick thread."""
         try:
             action, arguments = self._inbox.get(timeout=timeout) if timeout > 0 else self._inbox.get_nowait()
             action(*arguments)

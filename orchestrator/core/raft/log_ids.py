@@ -1,6 +1,7 @@
-"""The id of a log, in a file beside the journal. A member of the log is a node with this id; see `membership`.
+"""The random id of a manager's Raft log, in a file beside the journal.
 
-The id must be lost with the log. So a new journal gets a new id, even if the file of an older one is still there. A log of
+The id shows the other managers whether a manager has lost its log, and with it its vote and the entries that it acknowledged.
+So the id must be lost with the log: a new journal gets a new id, even if the file of an older one is still there. A log of
 an older version has no id yet and gets one at its next start.
 """
 
@@ -12,7 +13,7 @@ FILE = "log.id"
 
 
 def log_id(directory: RaftDirectory, ids: IdSource, *, created: bool) -> str:
-    """The id of the log in `directory`. `created`: its journal was created just now.
+    """Reads the id of the log in `directory`, or stores a new one if there is none or the journal was just `created`.
 
     Returns "" if the disk has no room for a new id. The next start tries again.
     """

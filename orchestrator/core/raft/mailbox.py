@@ -1,4 +1,4 @@
-"""Carries events and responses from the tick thread to the event loop."""
+"""Carries events and responses from the thread of the Raft protocol to the event loop."""
 
 import asyncio
 import contextlib
@@ -31,6 +31,7 @@ class Mailbox:
                 self._loop.call_soon_threadsafe(self.deliver)
 
     def deliver(self) -> None:
+        """Runs the waiting actions. Called on the event loop."""
         self._announced = False
         while self._waiting:
             action, arguments = self._waiting.popleft()
@@ -40,7 +41,10 @@ class Mailbox:
                 log.exception("a callback of the replicated log failed")  # the other actions still run
 
     async def call(self, ask: Callable[[Callable[[Any], None]], None], timeout: float, otherwise: str) -> Any:
-        """Calls `ask` with a function that takes the response on any thread. Raises Unavailable if none comes in time."""
+        """Calls `ask` with a callback, and returns the value that any thread passes to that callback.
+
+        Raises Unavailable with the message `otherwise` if no value comes within `timeout` seconds.
+        """
         future: asyncio.Future[Any] = self._loop.create_future()
         ask(lambda answer: self.post(set_result_if_pending, future, answer))
         timer = self._loop.call_later(timeout, _fail_as_unavailable, future, otherwise)

@@ -8,8 +8,8 @@ appended. If its entry is truncated, the previous one is in force again. Each ch
 * One change at a time. The next may begin only when the last one is committed, and the leader has committed an entry of
   its own term.
 * A change adds, promotes, removes or re-addresses one member. So the old and the new majority overlap.
-* A new member starts as a learner and becomes a voter when it has caught up. So a member that never starts cannot cost
-  the quorum.
+* A new member starts as a *learner*, without a vote, and becomes a voter when it has caught up. So a member that never
+  starts cannot cost the quorum.
 * A leader never removes itself: it hands leadership over first (`RaftNode.remove_member`).
 * A member is a node *and its log*. A manager that lost its files has also lost its vote and what it acknowledged. If it
   starts a new log, it is a new member: the old one must be removed first.
@@ -56,13 +56,13 @@ def is_same_log(one: str, other: str) -> bool:
 
 
 def has_member(configuration: pb.RaftConfiguration, node_id: str, log_id: str) -> bool:
-    """Whether the node is a member with this log."""
+    """Whether the configuration lists this node, and with this log id."""
     present = member(configuration, node_id)
     return present is not None and is_same_log(present.log_id, log_id)
 
 
 def has_other_address(configuration: pb.RaftConfiguration, one: Member) -> bool:
-    """Whether the configuration lists the node of `one` with another address than `one.address`."""
+    """Whether the configuration lists this member's node, but at another address."""
     present = member(configuration, one.node_id)
     return present is not None and present.address != one.address
 
@@ -80,7 +80,7 @@ def with_learner(configuration: pb.RaftConfiguration, new: Member) -> pb.RaftCon
         present.address, present.log_id = new.address, new.log_id
     else:
         raise FailedPrecondition(
-            f"manager {new.node_id} has begun a new log and is still a member with its old one; repeat it"
+            f"manager {new.node_id} has started a new Raft log, but is still a member with its previous log; try again"
         )
     return changed
 
@@ -96,7 +96,7 @@ def with_learner_promoted(configuration: pb.RaftConfiguration, node_id: str) -> 
     changed = _copy_configuration(configuration)
     present = member(changed, node_id)
     if present is None:
-        raise NotFound(f"manager {node_id} is not a member of the log")
+        raise NotFound(f"manager {node_id} is not a member of the Raft log")
     present.learner = False
     return changed
 
@@ -107,7 +107,7 @@ def without_member(
     """Removes a member. Raises NotFound, or FailedPrecondition if the remaining members would have no quorum."""
     gone = member(configuration, node_id)
     if gone is None:
-        raise NotFound(f"manager {node_id} is not a member of the log")
+        raise NotFound(f"manager {node_id} is not a member of the Raft log")
     changed = _copy_configuration(configuration)
     changed.members.remove(gone)
     if not gone.learner:
@@ -118,13 +118,13 @@ def without_member(
         if alive <= len(rest) // 2:
             raise FailedPrecondition(
                 f"without manager {node_id} there would be {len(rest)} managers, of which {alive} can be reached and "
-                f"{len(rest) // 2 + 1} are needed; bring others back first"
+                f"{len(rest) // 2 + 1} are needed for a quorum; bring the unreachable ones back first"
             )
     return changed
 
 
 class ConfigurationHistory:
-    """The configurations in the log, oldest first. The last one is in force."""
+    """The lists of members in the log, oldest first, each with the index of its entry. The last one is in force."""
 
     def __init__(self, base_index: int, base: pb.RaftConfiguration) -> None:
         self._known: list[tuple[int, pb.RaftConfiguration]] = [(base_index, base)]

@@ -1,11 +1,10 @@
 """`RaftNode`: a member of the log, for the manager's asyncio code.
 
-The protocol (`Core`) runs on its own thread. `RaftNode` passes calls to it as events or queued proposals, and responses
-come back through a `Mailbox`. Every call has a deadline and ends with a result or with an error
-that says what is known.
+The protocol (`Core`) runs on its own thread, the *tick thread*. `RaftNode` passes calls to it as events or queued proposals,
+and responses come back through a `Mailbox`. Every call has a deadline. The error of a write says whether it may still happen.
 
-If the tick thread fails, for example because of a damaged disk or an entry of a newer version, the failure is final.
-The member stops taking part, and every call fails with the reason. `on_failure` notifies the manager, which should exit its
+If the protocol's thread fails, for example because of a damaged disk or an entry of a newer version, the failure is final.
+The member leaves the consensus, and every call fails with the reason. `on_failure` notifies the manager, which should exit its
 process.
 """
 
@@ -73,9 +72,7 @@ class RaftNode(Consensus):
     def __init__(self, config: RaftConfig, machine: StateMachine) -> None:
         self.config = config
         self.member = config.member  # `start` adds the id of its log
-        self.announced_addresses: dict[
-            str, str
-        ] = {}  # by node id: where members say they are, if the log has another address
+        self.announced_addresses: dict[str, str] = {}  # by node id; only those that differ from the log
         self._machine = machine
         self._links = GrpcLinks(config.member.node_id, config.tls, config.clock, config.rng)
         self._keepalives = KeepaliveSender(self._links.transmit, config.timings.heartbeat, config.clock.monotonic)
@@ -172,7 +169,7 @@ class RaftNode(Consensus):
             self._lock.close()
 
     def _run_ticks(self) -> None:
-        """The tick thread."""
+        """Runs the protocol until this member stops or fails. This is the body of the tick thread."""
         assert self._core is not None
         core = self._core
         with contextlib.suppress(OSError):  # needs CAP_SYS_NICE; without it the priority stays normal
@@ -222,7 +219,7 @@ class RaftNode(Consensus):
         self._keepalives.end()
 
     def leadership_changed(self, leadership: Leadership) -> None:
-        """Passes the new leadership to the event loop. Called by the core on the tick thread."""
+        """Tells the event loop that the term, the leader or this member's role has changed. Called on the tick thread."""
         self._mailbox.post(self._set_leadership, leadership)
 
     def configuration_changed(self, configuration: pb.RaftConfiguration) -> None:
@@ -241,10 +238,14 @@ class RaftNode(Consensus):
         return self._stalls.is_stalled and len(self._configuration.members) > 1
 
     def _stall_changed(self) -> None:
-        log.warning("this manager's log %s", "has stopped advancing" if self._stalls.is_stalled else "advances again")
+        if self._stalls.is_stalled:
+            log.warning("this manager's Raft log has stopped advancing; check whether its disk is full or hangs")
+        else:
+            log.info("this manager's Raft log advances again")
         self._set_leadership(self._published)
 
     def _set_leadership(self, leadership: Leadership) -> None:
+        """Stores who leads, and notifies the callbacks of a change. A leader whose log is stalled reports that nobody leads."""
         self._published = leadership
         if leadership.is_leader and self._is_log_stalled():
             leadership = Leadership(leadership.term, "", False, False)
@@ -319,12 +320,15 @@ class RaftNode(Consensus):
             "no majority of managers confirmed in time that this one still leads; repeat later",
         )
         if index is None:
-            raise NotLeader("this manager does not lead; ask another one")
+            raise NotLeader("this manager is not the leader; ask another one")
         return int(index)
 
     def _running_core(self) -> Core:
+        """The protocol's object. Raises Unavailable if this member has failed, has not started yet, or is stopping."""
         if self.failure is not None:
-            raise Unavailable(f"this manager has stopped taking part: {self.failure}")
+            raise Unavailable(
+                f"this manager is shutting down after a fatal error ({self.failure}); use another manager"
+            )
         if self._core is None or self._stopping.is_set():
             raise Unavailable("this manager is starting or stopping; nothing was written, repeat later")
         return self._core
@@ -368,11 +372,14 @@ class RaftNode(Consensus):
         return tuple(member_of(m) for m in self._configuration.members)
 
     def on_members(self, callback: Callable[[tuple[Member, ...]], None]) -> None:
-        """Calls `callback` at each change of `members()` or `announced_addresses`."""
+        """Calls `callback` whenever the members change, or one of them announces a new address."""
         self._on_members.append(callback)
 
     def move(self, address: str) -> None:
-        """Gives this member another address. The log has it only after `add_member` or `join_cluster`."""
+        """Changes this member's own address, and reconnects.
+
+        The log gets the new address only through `add_member` or `join_cluster`.
+        """
         self.member = replace(self.member, address=address)
         self._links.post(self._links.reconnect)
 
@@ -403,14 +410,17 @@ class RaftNode(Consensus):
         await self._wait_until(
             lambda: self.is_voter(member.node_id) or not self._leadership.is_leader,
             left,
-            f"manager {member.node_id} at {member.address} was added, but has not caught up yet; it gets its vote as soon "
-            "as it has",
+            f"manager {member.node_id} at {member.address} was added, but is still receiving the swarm's state; "
+            "it becomes a voting manager when it has caught up",
         )
         if not self.is_voter(member.node_id):
             raise Unavailable("leadership changed while the manager was being added; repeat it")
 
     async def remove_member(self, node_id: str, *, timeout: float) -> None:
-        """See `Consensus.remove_member`. A leader that removes itself first hands leadership over."""
+        """Removes a member from the log.
+
+        A leader cannot remove itself, so it makes another manager the leader and asks that one to do it.
+        """
         if node_id == self.config.member.node_id and self._leadership.is_leader:
             if len(membership.voters(self._configuration)) == 1:
                 raise FailedPrecondition(f"manager {node_id} is the last one; a swarm cannot be without a manager")

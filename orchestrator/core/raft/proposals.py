@@ -28,7 +28,7 @@ class Stage(enum.Enum):
 
 
 class Proposal:
-    """One command. The tick thread appends and answers it, and the caller's thread may withdraw it."""
+    """A command whose caller waits for its commit. The protocol's thread answers it, and the caller may withdraw it."""
 
     __slots__ = ("_answer", "_lock", "command", "deadline", "index", "stage")
 
@@ -78,14 +78,16 @@ class Proposal:
                 ResourceExhausted("too many writes are waiting on this manager; nothing was written, repeat later")
             )
         else:
-            self.end(NotLeader("this manager does not lead; nothing was written, repeat it"))
+            self.end(NotLeader("this manager is not the leader; nothing was written, try again"))
 
 
 def overwritten_error() -> SwarmError:
+    """The error for a proposal whose entry a later leader has replaced, so that it is certainly not written."""
     return Unavailable("leadership changed before the write was replicated; it was not written, repeat it")
 
 
 def leadership_lost_error() -> SwarmError:
+    """The error for a proposal whose fate this member can no longer find out."""
     return OutcomeUnknown(
         "leadership changed while the write was being replicated; it may or may not have happened. Repeat it with the "
         "same request id"

@@ -4,7 +4,7 @@ If the log has not grown for `Timings.quiet` seconds and all connected members h
 Once they have all responded, the leader sends nothing for `Timings.quiet_periods` times that long.
 On both sides, timeouts start only after the pause.
 
-A pause would delay the election after a cut link. So a follower whose caller waits for the leader *checks* it: all members
+A pause would delay the election after a cut link. So a follower that waits for the leader calls `check_leader`: all members
 end the pause, and a live leader sends a heartbeat at once. A request for votes and a closed connection end it too.
 The dispatchers of the managers exchange heartbeats anyway, and check the leader if one is late.
 
@@ -34,6 +34,7 @@ class HeartbeatPauses(Commands):
     # ---- the leader
 
     def _SyncObj__sendAppendEntries(self) -> None:
+        """Ends a running pause, and sends the next messages. If the log is idle, their heartbeats announce a new pause."""
         now = self.clock()
         if self._grown[0] != self.last_index:
             self._grown = self.last_index, now
@@ -49,6 +50,7 @@ class HeartbeatPauses(Commands):
         super()._SyncObj__sendAppendEntries()
 
     def _are_all_peers_up_to_date(self, *, responded_after: int = 0) -> bool:
+        """Whether the whole log is committed, and each connected peer has it and has answered a message after the given one."""
         return self.commit_index == self.last_index and all(
             (progress := self.progress.get(node.id)) is not None
             and progress.acknowledged > responded_after
@@ -94,7 +96,7 @@ class HeartbeatPauses(Commands):
             self.end_pause()
 
     def end_pause(self) -> None:
-        """Makes a heartbeat due now. A follower asks its leader for it."""
+        """Ends a pause of the heartbeats. A leader sends the next one at once, and a follower asks its leader for it."""
         if not self.paused_until:
             return
         if self.role is RaftRole.LEADER:

@@ -32,6 +32,7 @@ class PendingReads:
 
     @property
     def has_new_reads(self) -> bool:
+        """Whether some reads still need `request_confirmation`."""
         return bool(self._new)
 
     def request_confirmation(self, next_sequence: int, commit_index: int) -> None:

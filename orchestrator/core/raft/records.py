@@ -1,4 +1,4 @@
-"""The binary format of journal records, and how a segment is read after a crash.
+"""The binary format of journal records, and how a *segment*, one file of the journal, is read after a crash.
 
 Each record has a checksum, a sequence number without gaps, and the highest sequence number that was synced when it was
 written. The last one separates two cases. A *torn tail* was never synced, so nothing in it was acknowledged, and it is
@@ -36,6 +36,8 @@ class Kind(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class JournalRecord:
+    """One record of a journal file. `synced` is the highest sequence number that was synced when it was written."""
+
     kind: Kind
     sequence: int
     synced: int
@@ -97,7 +99,7 @@ def _decode(data: bytes | memoryview, offset: int) -> JournalRecord | None:
 
 @dataclass
 class SegmentScan:
-    """Reads a segment's records in order. Afterwards `end` is the end of the readable part."""
+    """Iterates over the records of one journal file. Afterwards `end` is the offset at which the readable part ends."""
 
     data: bytes
     sequence: int  # expected of the next record
@@ -111,7 +113,7 @@ class SegmentScan:
             self.sequence += 1
 
     def check_tail(self) -> None:
-        """Raises SegmentDamaged if anything after `end` was synced once."""
+        """Raises SegmentDamaged if a later record proves that the unreadable record at `end` had been synced."""
         view = memoryview(self.data)
         # Records start at aligned offsets. find() skips the zeros of unused space quickly.
         magic = struct.pack("<I", _MAGIC)

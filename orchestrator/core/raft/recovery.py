@@ -5,8 +5,8 @@
   acknowledged.
 * `export`, `inspect` and `restore` handle snapshot files: for backups, and to create a new cluster of one manager.
 
-A saved snapshot is not encrypted, since other hosts must be able to read it: keep it safe. Afterwards the caller must
-raise the cluster's epoch, so that agents and lost managers learn that history was cut.
+A saved snapshot is not encrypted, since other hosts must be able to read it: keep it safe. After a recovery or a
+restore, the caller must raise `Cluster.epoch`, so that agents and lost managers learn that later writes may be gone.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -28,7 +28,7 @@ from orchestrator.core.raft.snapshots import SnapshotDamaged, SnapshotFile, Snap
 
 @dataclass(frozen=True)
 class Recovery:
-    """The result of a recovery, or of its dry run."""
+    """The result of `force_new_cluster`: where the log ended, the manager that stays, and the managers that are dropped."""
 
     last_index: int
     term: int
@@ -38,7 +38,7 @@ class Recovery:
 
 @dataclass(frozen=True)
 class SnapshotSummary:
-    """The contents of a snapshot file."""
+    """What a snapshot file holds: its last entry, the members at that entry, and the size of the state."""
 
     index: int
     term: int

@@ -1,4 +1,4 @@
-"""Reads the segments of a journal back (`journal` has the rules)."""
+"""Rebuilds the log, the term and the vote from the journal's files, which are called *segments*."""
 
 from collections import deque
 from dataclasses import dataclass, field, replace
@@ -23,13 +23,15 @@ class JournalDamaged(InternalError):
 
 @dataclass
 class Segment:
+    """One file of the journal."""
+
     name: str
     highest_index: int = 0  # of the segment's entries
 
 
 @dataclass
 class Replay:
-    """The state that the records describe, after `read`, which raises JournalDamaged."""
+    """The log, the term and the vote that a journal's records add up to. `read` fills them in, or raises JournalDamaged."""
 
     directory: RaftDirectory
     sealer: Sealer | None

@@ -1,11 +1,12 @@
 """Sends entries and snapshots from the leader to the other members.
 
-It fixes defects A, B and C of `pysyncobj`, and the livelock of O (see docs/internals/raft.md).
+It fixes defects of `pysyncobj` that docs/internals/raft.md lists: commits of unverified entries (A), deletion of matching
+entries (B), acknowledgements without a term (C), and batches that reset one another (O).
 
 The leader keeps a `PeerProgress` for each peer. Every message carries a sequence number, and its response repeats this number
 and the term. So the leader can ignore late responses to earlier terms or attempts. While it does not know where the logs
 differ, it sends one batch at a time; afterwards a few. If there is no batch to send, it sends heartbeats. They carry
-the last index that is known to match, and prove the leadership for reads.
+the last index that is known to match, and their responses confirm for reads that this member is still the leader.
 
 A follower changes its log only from the first entry that differs from the leader's. It acknowledges only what it has
 compared *and* synced, so responses wait for the end of the tick. It commits no further than what this message verified.
@@ -109,6 +110,7 @@ class Replication(Elections):
                 self._send_to(node, now)
 
     def _send_to(self, node: MemberNode, now: float) -> None:
+        """Sends a peer its next batch of entries or a heartbeat, and starts a snapshot if the log lacks what the peer needs."""
         progress = self.progress.setdefault(node.id, PeerProgress())
         timeout = self.timings.election_max * _RESEND_ELECTIONS * 2 ** min(progress.resends, _MAX_DOUBLINGS)
         if progress.in_flight and now - max(progress.in_flight[0].sent, progress.progressed) > timeout:
@@ -144,10 +146,10 @@ class Replication(Elections):
             self.next_index[node] = end + 1
 
     def _resend_lost_batches(self, node: MemberNode, progress: PeerProgress) -> None:
-        """Sends batches again that were lost on their way.
+        """Makes the next message repeat the batches that were lost on their way.
 
-        A peer that has not responded in this term yet is asked at the same entry again. It usually holds most of the
-        log, and starting at the first entry would cost it a snapshot.
+        A peer that has not responded in this term yet is asked at the same entry again. It usually holds most of the log,
+        and starting at the first entry would cost it a snapshot.
         """
         match = self.match_index.get(node, 0)
         self._restart_sending_at(node, progress, match + 1 if match else self.next_index[node])
@@ -160,6 +162,7 @@ class Replication(Elections):
         self.next_index[node] = following
 
     def _fill_heartbeat(self, message: pb.AppendEntries, match: int) -> None:
+        """Makes `message` a heartbeat that names the peer's last matching entry, or only a keepalive if that is dropped."""
         known = self.entry(match)
         if known is None:
             message.presence_only = True
@@ -275,7 +278,9 @@ class Replication(Elections):
             self._queue_response(node, pb.AppendResponse(term=self.term, sequence=message.sequence))
             return
         if self.role is RaftRole.LEADER:
-            raise CommittedEntryConflict(f"manager {node.id} leads term {message.term} as well as this one")
+            raise CommittedEntryConflict(
+                f"manager {node.id} and this manager are both the leader of term {message.term}"
+            )
         self._follow_leader(node)
         if self.current_from is None and not message.presence_only:
             self.current_from = message.commit_index
@@ -289,6 +294,7 @@ class Replication(Elections):
         self._queue_response(node, response)
 
     def _queue_response(self, node: MemberNode, response: pb.AppendResponse) -> None:
+        """Keeps a response until the journal is synced, because it may acknowledge entries that are not durable yet."""
         if self._responses and response.success:
             asker, waiting = self._responses[-1]
             if asker == node.id and waiting.success and waiting.term == response.term:
@@ -323,7 +329,7 @@ class Replication(Elections):
         return verified
 
     def _is_disk_full(self) -> bool:
-        """Whether the disk still has no room for the entries that it last refused. The leader does not test this."""
+        """Whether this follower's disk still has no room for the entries that it last refused."""
         if self._no_room_for is not None:
             try:
                 self.journal.reserve(*self._no_room_for)
@@ -333,6 +339,7 @@ class Replication(Elections):
         return False
 
     def _check_previous_entry(self, index: int, term: int, response: pb.AppendResponse) -> bool:
+        """Whether our log has an entry of `term` at `index`. If not, `response` tells the leader where to try next."""
         ours = self.entry(index)
         if ours is not None and ours[2] == term:
             return True
@@ -361,6 +368,7 @@ class Replication(Elections):
         return index + 1
 
     def _append_from(self, message: pb.AppendEntries, first: int) -> None:
+        """Appends the message's entries from index `first` on, and replaces any entries that our log has there."""
         if first <= self.last_index:
             if first <= self.commit_index:
                 raise CommittedEntryConflict(

@@ -1,9 +1,9 @@
 """Encrypts what a member stores, with its own key (AES-256-GCM). The key is kept beside the node's private key.
 
-So a copied state directory reveals nothing without the key, and any change to it is detected. Each record and each
-block of a snapshot is sealed separately and bound to its place by `context`. Members have different keys, so data is
-decrypted before it is sent and encrypted again on arrival; TLS protects it on the way. Files from before a key existed
-stay readable.
+So a copied state directory reveals nothing without the key, and any change to it is detected. To *seal* data is to encrypt
+and authenticate it. Each record and each block of a snapshot is sealed separately, and its `context` (GCM's associated data)
+binds it to its place. Members have different keys, so data is decrypted before it is sent and encrypted again on arrival; TLS
+protects it on the way. Files from before a key existed stay readable.
 """
 
 import contextlib
@@ -41,14 +41,14 @@ class Sealer:
             with contextlib.suppress(InvalidTag):
                 return self._cipher.decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], context)
         raise Sealed(
-            "it was sealed with another data key than this manager has; put the right key file back (certificates/raft.key)"
+            "it is encrypted with another data key than this manager has; put the right key file back (certificates/raft.key)"
         )
 
 
 def open_sealed(sealer: Sealer | None, data: bytes, context: bytes) -> bytes:
     """Decrypts `data`. Raises Sealed if the key is wrong or missing."""
     if sealer is None:
-        raise Sealed("it is sealed, and this manager has no data key; put the key file back (certificates/raft.key)")
+        raise Sealed("it is encrypted, and this manager has no data key; put the key file back (certificates/raft.key)")
     return sealer.open(data, context)
 
 

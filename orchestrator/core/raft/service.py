@@ -59,7 +59,7 @@ class RaftService(rpc.RaftServicer):
                     self._links.post_peer_is_sending(node_id)
                 for message in reassembly.add(frame):
                     if message.WhichOneof("kind") in RESPONSE_KINDS:
-                        raise InvalidArgument("an answer came as a request")
+                        raise InvalidArgument("a Raft response arrived on the stream for requests")
                     self._links.post_message(node_id, message)
         finally:
             session.changed.set()
@@ -81,11 +81,11 @@ class RaftService(rpc.RaftServicer):
                     incoming = stack.enter_context(await _run_to_completion_in_thread(store.begin_file, name))
                 received += len(part.data)
                 if received > offer.size:
-                    raise InvalidArgument("the snapshot is longer than it was announced")
+                    raise InvalidArgument("the snapshot is longer than the leader announced")
                 await _run_to_completion_in_thread(incoming.add, part.data)
                 raise_if_cancelled()
             if incoming is None or received != offer.size:
-                raise InvalidArgument("the snapshot is shorter than it was announced")
+                raise InvalidArgument("the snapshot is shorter than the leader announced")
             await _run_to_completion_in_thread(incoming.finish)
             raise_if_cancelled()
         self._links.post_snapshot(node_id, offer, file_name(offer.index, offer.index_term))

@@ -1,6 +1,7 @@
 """Snapshots of the replicated state, as files.
 
-This fixes defect H of `pysyncobj`, and the stalls of O (see docs/internals/raft.md).
+This fixes two defects of `pysyncobj` that docs/internals/raft.md lists: it takes a damaged snapshot for an empty state (H), and
+it blocks the protocol while it writes one (O).
 
 A file is a sequence of checksummed blocks: a header (schema, index, term, configuration), compressed pieces of the
 state, and an empty block that marks the end. It is written under a temporary name, synced, and then renamed. So a file
@@ -118,7 +119,7 @@ class SnapshotStore:
         return snapshot
 
     def chunks(self, snapshot: SnapshotFile) -> Iterator[bytes]:
-        """The state's bytes, as `StateMachine.capture` yielded them. Raises SnapshotDamaged."""
+        """Yields the serialised state in a snapshot file, decrypted and decompressed. Raises SnapshotDamaged."""
         file = self._directory.open(snapshot.name)
         try:
             for kind, data in self._read_blocks(file, snapshot.name):
@@ -233,7 +234,7 @@ class IncomingSnapshot:
         while len(self._partial) >= _BLOCK.size:
             magic, kind, length, checksum = _BLOCK.unpack_from(self._partial)
             if magic != _MAGIC or length > _MAX_BLOCK:
-                raise SnapshotDamaged(self._name, "what arrived is not a snapshot")
+                raise SnapshotDamaged(self._name, "the received bytes are not a snapshot")
             end = _BLOCK.size + length
             if len(self._partial) < end:
                 return

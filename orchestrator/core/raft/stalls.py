@@ -1,7 +1,7 @@
 """Notices that this member's log has stopped advancing, because its disk hangs or is full.
 
-The tick thread then cannot learn that it is behind, or that another member leads. So the event loop watches it.
-The tick thread in turn learns from these checks whether the event loop hangs.
+The *tick thread*, which runs the protocol, then cannot learn that it is behind, or that another member leads. So the event
+loop watches it. The tick thread in turn learns from these checks whether the event loop hangs.
 """
 
 import asyncio

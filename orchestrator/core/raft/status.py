@@ -9,6 +9,10 @@ from orchestrator.core.raft.core import Core
 def status_of(
     core: Core, configuration: pb.RaftConfiguration, leadership: Leadership, moved_to: str
 ) -> ConsensusStatus:
+    """This member's role, term and indexes, and whether each member is reachable.
+
+    `moved_to` is this member's new address if the log still has its old one.
+    """
     leader_id = leadership.leader_id
     reachable = core.connected_member_ids()
     if leadership.is_leader:  # a stopped process keeps its connections, but does not respond

@@ -1,6 +1,6 @@
 """Carries Raft's messages over gRPC. Nothing is unpickled, and certificates identify the peers.
 
-This fixes defect P of `pysyncobj` (see docs/internals/raft.md).
+`pysyncobj` itself unpickles data from the network (defect P in docs/internals/raft.md).
 
 Each member opens one stream to every other member for its requests, and the responses come back on it. This module has
 the client side, which runs on its own threads. So a leader's heartbeats go out even if its event loop is busy. The
@@ -112,7 +112,7 @@ class _Link:
                 logged.clear()
                 waits = _REDIAL.delays(self._transport.rng)
             if error_text and error_text not in logged:
-                log.info("the link to manager %s at %s: %s", self.node.id, self.address, error_text)
+                log.info("no connection to manager %s at %s; will retry: %s", self.node.id, self.address, error_text)
                 logged.append(error_text)
             self._stopping.wait(next(waits))
         self._close_channel()
@@ -239,6 +239,7 @@ class GrpcLinks(Links):
         return self.clock.monotonic() - self._pinged_at if self._is_pinging else 0.0
 
     def can_receive(self) -> bool:
+        """Whether the event loop, which receives the other members' requests, runs without delay."""
         return self._loop_delay() <= _LOOP_LATE and self.clock.monotonic() >= self._late_until
 
     # ---- the core's side, on the tick thread
@@ -257,7 +258,7 @@ class GrpcLinks(Links):
             link.redial(link.address)
 
     def try_address(self, node_id: str, address: str) -> None:
-        """Looks for a member at `address`, unless its link works. Only its certificate is accepted there."""
+        """Connects to a member at another address, unless its link works. The peer there must have the member's certificate."""
         link = self._links.get(node_id)
         if link is not None and not link.up and link.address != address:
             link.redial(address)
@@ -283,7 +284,7 @@ class GrpcLinks(Links):
         try:
             sending.start()
         except RuntimeError as error:  # no thread left
-            log.warning("the snapshot for manager %s is sent later: %s", node_id, error)
+            log.warning("the snapshot for manager %s cannot be sent now; will retry: %s", node_id, error)
             return False
         return True
 
@@ -323,7 +324,8 @@ class GrpcLinks(Links):
     def stop_if_history_was_cut(self, refusal: SwarmError) -> None:
         """Stops this member if another member refused it with `HistoryCut`.
 
-        Only a member that was recovered, or restored from a snapshot, refuses so. The agents follow that member.
+        That error means that the swarm was recovered, or restored from a snapshot, without this member. The agents follow
+        the recovered manager.
         """
         if isinstance(refusal, HistoryCut):
             self.post(_raise_refusal, refusal)
@@ -365,7 +367,7 @@ class GrpcLinks(Links):
             self.receiver.snapshot_received(node_id, offer, name)
 
     def open_session(self, node_id: str, session: ResponseQueue) -> None:
-        """Replaces an older stream of the same member."""
+        """Sends future responses to this member through `session`, and closes the stream that the member opened before."""
         before = self._sessions.get(node_id)
         self._sessions[node_id] = session
         if before is not None:
@@ -400,7 +402,7 @@ def _as_part_messages(offer: pb.RaftSnapshotOffer, parts: Iterator[bytes]) -> It
 
 
 def _do_nothing() -> None:
-    """Does nothing; see `_Link._open_call`."""
+    """The body of a thread that only tests whether threads can be started."""
 
 
 def _raise_refusal(refusal: HistoryCut) -> None:

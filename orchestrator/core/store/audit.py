@@ -1,7 +1,7 @@
-"""Keeps the audit log, and derives its records from the changes of users.
+"""Keeps the audit log, and derives its records from the changes that users make.
 
 The log is part of the replicated state, like the events. So a change and its record are stored together or not at all, and
-new managers and backups get the log with their snapshot.
+new managers and backups get the log with their Raft snapshot.
 """
 
 import threading
@@ -57,6 +57,7 @@ class AuditLog:
             self._store_record(record)
 
     def _store_record(self, record: AuditRecord) -> None:
+        """Adds a record. Each group of records has a size limit, above which its oldest records are dropped."""
         share, data = share_of(record), record.SerializeToString(deterministic=True)
         with self._lock:
             self._newest = record.number
@@ -80,7 +81,7 @@ class AuditLog:
 
 
 def audit_records_of(changes: Sequence[ObjectChange], entry: Command) -> Iterator[AuditRecord]:
-    """A record for each object that the entry's actor changed. It names fields, and never their values."""
+    """Yields a record for each object that the entry's user changed. A record names the changed fields, never their values."""
     described = (_describe_change(change, entry.schema) for change in changes if is_audited_kind(change.kind))
     for action, target, detail in dict.fromkeys(filter(None, described)):  # a secret is removed with all its versions
         record = shortened(AuditRecord(type=CHANGE, actor=entry.actor, action=action, target=target, detail=detail))
@@ -101,10 +102,12 @@ def with_target_name(snapshot: Snapshot, record: AuditRecord) -> AuditRecord:
 
 
 def is_audited_kind(kind: kinds.Kind[Any]) -> bool:
+    """Whether changes of this kind get audit records. Kinds that users change only through other objects get none."""
     return kind not in _IMPLIED
 
 
 def _describe_change(change: ObjectChange, level: int) -> tuple[str, str, str] | None:
+    """The action, target and detail of a change's audit record, or None if it gets none. `level` is the feature level."""
     kind = change.kind
     old: Any = change.old
     new: Any = change.new
@@ -148,6 +151,7 @@ def _describe_stack(old: stacks.Stack, new: stacks.Stack) -> tuple[str, str, str
 
 
 def _describe_release(release: stacks.Release) -> tuple[str, str, str] | None:
+    """The action, target and detail for a new release. None if it only records what other commands made of the stack."""
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return None
     if release.HasField("rehearsal"):
@@ -170,7 +174,8 @@ def _target_name(kind: kinds.Kind[Any], old: Any, new: Any) -> str:
 def _changed_fields(old: Any, new: Any) -> Iterator[str]:
     """The paths of the fields that differ, such as `spec.task.container.env`.
 
-    They end at lists and maps, whose keys are users' text."""
+    A path ends at a list or a map, because the keys of a map are text that users wrote.
+    """
     for field in new.DESCRIPTOR.fields:
         before, after = getattr(old, field.name), getattr(new, field.name)
         if before == after and not (field.has_presence and old.HasField(field.name) != new.HasField(field.name)):

@@ -75,7 +75,7 @@ def key_of_change(change: Change) -> Key:
 
 
 def to_action(change: Change, action: store_pb2.Action | None = None) -> store_pb2.Action:
-    """Writes the change into `action`, or into a new one."""
+    """Encodes the change as an `Action`, its protobuf form in the log. Fills in `action` if one is given."""
     action = store_pb2.Action() if action is None else action
     if isinstance(change, Create):
         wrap(change.object, action.create)
@@ -112,7 +112,7 @@ def from_action(action: store_pb2.Action) -> Change:
 
 
 def merge_changes(changes: Iterable[Change]) -> list[Change]:
-    """Merges the changes of each object into one. Only a status and a desired state of one task stay separate.
+    """Merges all changes of the same object into one. Only a task's status and its desired state stay separate changes.
 
     This combines the decisions of successive steps, each taken on a provisional snapshot (`Snapshot.with_changes`). For
     example, a task that was created, allocated and assigned becomes one `Create`. Objects keep the order in which they first
@@ -126,6 +126,7 @@ def merge_changes(changes: Iterable[Change]) -> list[Change]:
 
 
 def _merge_one(earlier: list[Change], change: Change) -> list[Change]:
+    """The changes that have the same effect as the `earlier` changes of an object followed by `change`."""
     first = earlier[0] if earlier else None  # None if the object was created and removed again
     if isinstance(change, Update):  # it was read from the provisional snapshot, so it includes all earlier changes
         return [Create(change.object) if isinstance(first, Create) else change]
@@ -149,10 +150,11 @@ def _merge_one(earlier: list[Change], change: Change) -> list[Change]:
 
 
 def split_changes(changes: Sequence[Change], limit_bytes: int) -> Iterator[list[Change]]:
-    """Splits `changes` into groups whose entries stay below `limit_bytes`, in order.
+    """Splits `changes` into groups whose log entries stay below `limit_bytes`, in order.
 
-    Each group becomes its own transaction, so later groups may be lost. Use this only if a later round can complete the
-    work."""
+    Each group becomes its own transaction, so later groups may be lost. Use this only if the caller will decide the lost
+    changes again.
+    """
     group: list[Change] = []
     size = 0
     for change in changes:
@@ -167,7 +169,7 @@ def split_changes(changes: Sequence[Change], limit_bytes: int) -> Iterator[list[
 
 
 def _size_of(change: Change) -> int:
-    """At least the bytes that the change adds to an entry."""
+    """An upper bound for the bytes that the change adds to a log entry."""
     if isinstance(change, SetTaskStatus):
         return change.status.ByteSize() + len(change.task_id) + _FRAMING
     if isinstance(change, Create | Update) and isinstance(change.object, Task):

@@ -35,9 +35,10 @@ def acyclic[T: type](kind: T) -> T:
 
 
 def exempt_store() -> None:
-    """Makes the collector ignore all objects that exist now, and all later objects of stores.
+    """Makes the garbage collector ignore all objects that exist now, and all later tasks, nodes and other `acyclic` objects.
 
-    Call it when a manager has started."""
+    Call it when a manager has started.
+    """
     gc.collect()
     gc.freeze()
     gc.set_threshold(*THRESHOLDS)

@@ -12,7 +12,7 @@ from orchestrator.core.store.objects import copy_of
 
 @dataclass(frozen=True)
 class Decision:
-    """Changes in order, and the wall-clock time (seconds) at which to decide again. None means only after events."""
+    """The changes to commit, in order, and the wall-clock time at which to decide again even if nothing changes, if any."""
 
     changes: tuple[Change, ...] = ()
     wake_at: float | None = None
@@ -25,7 +25,7 @@ def earliest(times: Iterable[float | None]) -> float | None:
 
 @dataclass(frozen=True)
 class Waiting:
-    """Why a task waits. `message` is for users, and the managers' code reads `cause`."""
+    """Why a task waits. `message` is for users, the managers' code reads `cause`, and `remedy` is what a user can do."""
 
     message: str
     cause: TaskCause.ValueType = TASK_CAUSE_UNSPECIFIED

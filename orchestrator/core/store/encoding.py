@@ -1,4 +1,4 @@
-"""Converts objects and their keys to and from the messages of the log and of snapshots."""
+"""Converts objects and their keys to and from the messages of the log and of Raft snapshots."""
 
 from typing import Any, cast
 
@@ -14,7 +14,7 @@ _FIELDS = frozenset(field.name for field in store_pb2.StoredObject.DESCRIPTOR.fi
 
 
 def wrap(obj: StoreObject, stored: store_pb2.StoredObject | None = None) -> store_pb2.StoredObject:
-    """Writes the object into `stored`, or into a new message."""
+    """Puts a copy of the object into a `StoredObject`, the message that can hold any kind. Fills in `stored` if it is given."""
     kind, message = kind_of(obj), cast("Any", obj)
     stored = store_pb2.StoredObject() if stored is None else stored
     if kind.name in _FIELDS:

@@ -1,9 +1,9 @@
 """Keeps an exception in our own code from stopping the work on other objects.
 
-The control loop, the dispatcher's assignments and the findings of `status` are computed in rounds. A round handles each
-object inside a `guard`. If that raises, the round skips the object and continues with the others. The next round must
-try it again. So a fault ends with the first round in which it does not recur, for example after an update of the
-object.
+The control loop, the dispatcher's assignments and the findings of `status` are computed again and again. Each pass is a
+*round*, and handles each object inside a `guard` block. An exception there is a *fault*: the round skips the object and
+continues with the others. The next round must try it again. So a fault ends with the first round in which it does not recur,
+for example after an update of the object.
 """
 
 import logging
@@ -16,6 +16,8 @@ log = logging.getLogger(__name__)
 
 
 class Fault(NamedTuple):
+    """An unexpected exception that one step, such as the scheduler, raised for one object."""
+
     step: str  # for users, for example "the scheduler"
     kind: Kind[Any] | None  # None: the whole step failed
     id: str
@@ -23,9 +25,10 @@ class Fault(NamedTuple):
 
 
 class Faults:
-    """Collects the exceptions that guards catch in each round.
+    """Collects the unexpected exceptions that `guard` blocks catch in each pass of a loop.
 
-    `found` has the faults of the last round, and any thread may read it. If `raises` is set, guards catch nothing."""
+    `found` has the faults of the last pass, and any thread may read it. If `raises` is set, `guard` catches nothing.
+    """
 
     def __init__(self, *, raises: bool = False) -> None:
         self.found: tuple[Fault, ...] = ()
@@ -46,17 +49,18 @@ class Faults:
         return Guard(self, step, kind, id_)
 
     def record_fault(self, fault: Fault, error: Exception) -> bool:
-        """Records a fault, and logs it if it is new. Returns whether the round continues."""
+        """Records a fault, and logs it if it is new. Returns False if the exception must be raised instead."""
         if self._raises:
             return False
         self._new[fault] = None
         if (fault.step, fault.error) not in self._logged:
             self._logged.add((fault.step, fault.error))
-            what = f"the {fault.kind.name} {fault.id}" if fault.kind else "its work"
-            log.error("%s failed, and sets %s aside: %s", fault.step, what, error, exc_info=error)
+            what = f" on the {fault.kind.name} {fault.id}" if fault.kind else ""
+            log.error("%s failed%s because of a bug, and will retry: %s", fault.step, what, error, exc_info=error)
         return True
 
     def end_round(self) -> None:
+        """Replaces `found` with the faults of the pass that has just ended."""
         self.found, self._new = tuple(self._new), {}
         self._logged = {(fault.step, fault.error) for fault in self.found}
 

@@ -31,4 +31,5 @@ def hashes_of(snapshot: Snapshot) -> dict[str, int]:
 
 
 def difference(one: Mapping[str, int], other: Mapping[str, int]) -> Difference:
+    """The kinds whose hashes differ between two managers, each with the XOR of the two hashes."""
     return frozenset((name, own ^ other.get(name, 0)) for name, own in one.items() if own != other.get(name, 0))

@@ -1,4 +1,4 @@
-"""Removes hidden fields from responses. Each kind declares its hidden fields in `Kind.hidden`."""
+"""Keeps secret fields, such as passwords and private keys, out of the API's responses. `Kind.hidden` lists these fields."""
 
 from collections.abc import Iterable
 from typing import Any

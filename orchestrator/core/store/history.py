@@ -1,7 +1,7 @@
 """Keeps the newest events of the swarm, for `swarmctl events`.
 
 Every member derives the same events from the entries that it applies, so a new leader continues the history without gaps, and
-the log needs no second copy. Snapshots contain the events.
+the log needs no second copy. Raft snapshots contain the events.
 
 Each action of each type of object has its own limit. So a service that restarts all the time does not displace the rare
 events, for example who used `exec`.
@@ -47,7 +47,7 @@ class EventHistory:
             reader.wake()
 
     def replace(self, events: Iterable[bytes]) -> None:
-        """Replaces the whole history by that of a snapshot."""
+        """Replaces the whole history by that of a Raft snapshot."""
         with self._lock:
             self._kept.clear()
         self._store_events((Event.FromString(data), data) for data in events)

@@ -1,4 +1,4 @@
-"""Gives each stored object that needs work a supervised task of its own. So the errors of one object delay no other."""
+"""Runs one supervised asyncio task for each stored object that needs work, so that the errors of one object delay no other."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence

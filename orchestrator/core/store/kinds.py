@@ -69,7 +69,7 @@ def declare[ObjectT: StoreObject](kind: Kind[ObjectT]) -> Kind[ObjectT]:
 
 
 def forget(kind: Kind[Any]) -> None:
-    """Undoes `declare`."""
+    """Removes a kind that `declare` has registered."""
     del KINDS[kind.name], _BY_MESSAGE[kind.message]
 
 
@@ -148,7 +148,7 @@ SERVICE_LOGINS = declare(
     )
 )
 
-# `dispatcher.assignments.tracker` sends them to their holders.
+# `dispatcher.assignments.tracker` sends them to the nodes that keep them.
 IMAGE = declare(Kind("image", types.Image, tables.ImageTable, rules.allow_all))
 
 TRUST_RULE = declare(Kind("trust-rule", TrustRule))

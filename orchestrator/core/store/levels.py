@@ -1,4 +1,4 @@
-"""Feature levels of the log. They allow upgrading one manager at a time.
+"""A *feature level* is a version of the format of the log. Feature levels allow upgrading one manager at a time.
 
 A manager can read every level up to `SUPPORTED`. It writes at the cluster's level (`Cluster.feature_level`), which rises
 only when all managers support a higher one. So every manager can read the whole log. If an older binary is started on a
@@ -19,7 +19,7 @@ CORRECTED_TIMES = 10  # from this level on, an update may move `Meta.created_at`
 
 
 class NewerVersion(InternalError):
-    """A newer version of this program wrote the log or a snapshot."""
+    """A newer version of this program wrote the log or a Raft snapshot."""
 
 
 def level_of(cluster: Cluster | None) -> int:

@@ -17,7 +17,7 @@ _BATCH = 1_000  # entries for each call of `rpds`, which blocks all other thread
 
 
 class TrieDraft[K, V]:
-    """Collects the writes to a trie, because a batch copies fewer of its nodes. Values cannot be None."""
+    """Collects writes to an immutable trie, and applies them in batches, which is cheaper. Values cannot be None."""
 
     __slots__ = ("_trie", "_written")
 
@@ -78,7 +78,10 @@ def finish_draft[K, V](draft: Draft[K, V]) -> Mapping[K, V]:
 
 
 def interruptible[V](items: Iterable[V]) -> Iterator[V]:
-    """Lets other threads run during an iteration. `list` of a trie with 100,000 entries would block them for 0.3 s."""
+    """Yields the items through Python code, so that other threads can run in between.
+
+    `list` of a trie with 100,000 entries would otherwise block them for 0.3 s.
+    """
     return (item for item in items)
 
 

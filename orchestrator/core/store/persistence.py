@@ -1,4 +1,4 @@
-"""Writes a snapshot as a stream of bytes and reads it back.
+"""Serialises the whole store for a Raft snapshot, as a stream of bytes, and reads it back.
 
 A stream is a sequence of frames. Each frame has 4 bytes of length (big endian) and a `SnapshotFrame`. The last frame says
 how many objects there are. `load` accepts the stream in chunks of any size. Objects are ordered by id. The entries of
@@ -81,7 +81,7 @@ def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[AppliedReq
     events: list[bytes] = []
     audit: list[bytes] = []
     for frame in _parse_frames(chunks):
-        levels.check_readable(frame.schema, "the snapshot")
+        levels.check_readable(frame.schema, "the Raft snapshot")
         objects += [unwrap(stored) for stored in frame.objects]
         requests += [
             AppliedRequest(record.request_id, record.index, tuple(unwrap_key(key) for key in record.written))
@@ -92,12 +92,12 @@ def load(index: int, chunks: Iterable[bytes]) -> tuple[Snapshot, list[AppliedReq
         if frame.HasField("end"):
             if (frame.end.objects, frame.end.requests) != (len(objects), len(requests)):
                 raise InternalError(
-                    f"the snapshot at index {index} is damaged: {len(objects)} objects of {frame.end.objects}"
+                    f"the Raft snapshot at index {index} is damaged: {len(objects)} objects of {frame.end.objects}"
                 )
             snapshot = _build_snapshot(index, objects)
             levels.check_cluster_level(snapshot.cluster)
             return snapshot, requests, events, audit
-    raise InternalError(f"the snapshot at index {index} is damaged: it ends early")
+    raise InternalError(f"the Raft snapshot at index {index} is damaged: it ends early")
 
 
 def _objects_in_order(snapshot: Snapshot) -> Iterator[StoreObject]:
@@ -127,7 +127,7 @@ def _parse_frames(chunks: Iterable[bytes]) -> Iterator[SnapshotFrame]:
         while len(buffer) >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(buffer)
             if length > _LONGEST_FRAME:
-                raise InternalError(f"the snapshot is damaged: a frame of {length} bytes")
+                raise InternalError(f"the Raft snapshot is damaged: a frame of {length} bytes")
             end = _LENGTH.size + length
             if len(buffer) < end:
                 break
@@ -136,7 +136,7 @@ def _parse_frames(chunks: Iterable[bytes]) -> Iterator[SnapshotFrame]:
             try:
                 yield SnapshotFrame.FromString(data)
             except DecodeError as error:
-                raise InternalError("the snapshot is damaged: a frame cannot be read") from error
+                raise InternalError("the Raft snapshot is damaged: a frame cannot be read") from error
 
 
 def _build_snapshot(index: int, objects: Sequence[StoreObject]) -> Snapshot:

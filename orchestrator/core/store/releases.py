@@ -1,4 +1,8 @@
-"""The tables of releases and their files."""
+"""The tables of releases and their files.
+
+A *release* is a numbered state of a whole stack. A *rehearsal* tries a release on a clone of the stack, and is stored as a
+release too.
+"""
 
 from collections.abc import Iterable
 
@@ -19,6 +23,7 @@ class ReleaseTable(Table[Release]):
         return sorted(self.named(name), key=lambda release: release.number)
 
     def with_number(self, name: str, number: int) -> Release | None:
+        """The release of the stack `name` that has this number."""
         return next((each for each in self.named(name) if each.number == number), None)
 
     def last_of(self, service: Service) -> Release | None:
@@ -32,21 +37,23 @@ class ReleaseTable(Table[Release]):
         return next((each for each in failed if (each.undone_by or each.number + 1) == rollback.number), None)
 
     def one_way_between(self, earlier: ServiceRevision, later: ServiceRevision) -> Release | None:
-        """A one-way release that was made after the revision `earlier`, and not after `later`. None if there is none.
+        """A release that is marked as irreversible, and was made after the revision `earlier` but not after `later`.
 
-        A rollback of the service from `later` to `earlier` would undo that release, which is marked as irreversible."""
+        A rollback of the service from `later` to `earlier` would undo that release. None if there is no such release.
+        """
         releases = (each for each in self.named(later.spec.labels.get(STACK_LABEL, "")) if each.one_way)
         first, last = earlier.meta.created_index, later.meta.created_index
         return next((each for each in releases if first < each.meta.created_index <= last), None)
 
     def rehearsals_of(self, name: str) -> list[Release]:
-        """The rehearsals of a stack, oldest first. The other methods leave rehearsals out."""
+        """The rehearsals (trials on a clone) of a stack, oldest first. Lookups by the stack's name leave them out."""
         return sorted(self._find("rehearsal", name), key=lambda release: release.number)
 
     def running_rehearsals(self) -> tuple[Release, ...]:
         return self._find("rehearsing", True)
 
     def with_image(self, digest: str) -> tuple[Release, ...]:
+        """The releases and rehearsals that use this image from the swarm's own store."""
         return self._find("image", digest)
 
     @staticmethod

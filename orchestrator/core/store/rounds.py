@@ -31,10 +31,11 @@ def _does_any_object_need_work(
 
 @dataclass(eq=False)
 class Rounds:
-    """Paces a loop: one round every `interval` seconds while an object of the `watched` kinds needs work.
+    """Makes a loop run once every `interval` seconds, but only while an object of the `watched` kinds needs work.
 
-    One more round runs after the last object stops needing work, so that the loop can drop its state for that
-    object."""
+    Each run is a *round*. One more round runs after the last object stops needing work, so that the loop can drop its state
+    for that object.
+    """
 
     store: Store
     watched: Sequence[Kind[Any]]

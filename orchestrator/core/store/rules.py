@@ -31,9 +31,10 @@ def check_name(editor: Editor[Any], old: object, new: Any) -> None:
 
 
 def check_version(editor: Editor[Any], old: object, new: Any) -> None:
-    """Raises Conflict unless the number of a new version is one higher than that of the newest version.
+    """Raises Conflict unless a new version of a secret or config has the number after that of the newest version.
 
-    A first version needs a free name instead."""
+    A first version needs a free name instead.
+    """
     if old is not None:
         return
     versions = map(editor.get, editor.find("name", new.spec.name))
@@ -47,8 +48,9 @@ def check_version(editor: Editor[Any], old: object, new: Any) -> None:
 
 
 def check_cluster(clusters: Editor[Cluster], old: Cluster | None, new: Cluster) -> None:
+    """Raises AlreadyExists if the store has another cluster object."""
     if _first_other_id(clusters.find("all", True), new.id):
-        raise AlreadyExists("there is a cluster already")
+        raise AlreadyExists("this swarm is already initialized")
 
 
 def _first_other_id(ids: tuple[str, ...], id_: str) -> str:
@@ -56,6 +58,7 @@ def _first_other_id(ids: tuple[str, ...], id_: str) -> str:
 
 
 def check_service(services: Editor[Service], old: Service | None, new: Service) -> None:
+    """Raises AlreadyExists if another service has the same name, one of its ingress ports, or a conflicting route."""
     if not new.removing and new.spec.routes and (old is None or old.spec.routes != new.spec.routes):
         ids = {id_ for route in new.spec.routes for id_ in services.find("domain", route.domain)}
         holders = (other.spec for other in map(services.get, sorted(ids)) if other is not None)
@@ -76,11 +79,13 @@ def check_service(services: Editor[Service], old: Service | None, new: Service) 
 
 
 def check_volume(volumes: Editor[Volume], old: Volume | None, new: Volume) -> None:
+    """Raises AlreadyExists if another volume has this name, unless this is the temporary object of a move (`namesake`)."""
     if not new.HasField("namesake"):
         check_name(volumes, old, new)
 
 
 def check_node(nodes: Editor[Node], old: Node | None, new: Node) -> None:
+    """Raises AlreadyExists if a user gave this name to another node, and Conflict if another node has this number."""
     name = new.spec.name
     if name:  # several nodes may share a host name, but not a name that a user gave
         for other in nodes.find("name", name):
@@ -92,6 +97,7 @@ def check_node(nodes: Editor[Node], old: Node | None, new: Node) -> None:
 
 
 def check_network(networks: Editor[Network], old: Network | None, new: Network) -> None:
+    """Raises AlreadyExists for a taken name or a second ingress network, and Conflict for a taken VNI or subnet."""
     check_name(networks, old, new)
     if new.vni and _first_other_id(networks.find("vni", new.vni), new.id):
         raise Conflict(f"VNI {new.vni} was given to another network in the meantime; repeat")
@@ -103,15 +109,16 @@ def check_network(networks: Editor[Network], old: Network | None, new: Network) 
     for id_ in (id_ for key in overlap_keys(subnet) for id_ in networks.find(*key)):
         if id_ != new.id and (other := networks.get(id_)) is not None:
             taken = f'{subnet_of(other)} of network "{other.spec.name}"'
-            raise Conflict(f"subnet {subnet} overlaps with {taken}, made meanwhile; repeat")
+            raise Conflict(f"subnet {subnet} overlaps with {taken}, which was created in the meantime; try again")
 
 
 def check_task(tasks: TaskEditor, old: Task | None, new: Task) -> None:
+    """Raises Conflict if the task's observed or desired state would move back, or if another task holds its address."""
     if old is not None:
         before, after = old.status.state, new.status.state
         if after < before or (is_final(before) and after not in (before, TASK_STATE_ORPHANED)):
             raise Conflict(
-                f"task {new.id} moved on in the meantime (state {before}, not {after}); read it again and repeat"
+                f"task {new.id} changed its state in the meantime (state {before}, not {after}); read it again and repeat"
             )
         if new.desired_state < old.desired_state:
             raise Conflict(f"task {new.id} was already told to stop; read it again and repeat")

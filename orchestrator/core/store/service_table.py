@@ -66,7 +66,7 @@ class ServiceTable(Table[Service]):
         return self._find("dependency", (stack, name))
 
     def has_dependents(self, name: str) -> bool:
-        """Whether any service depends on the service of this name."""
+        """Whether any service lists the service of this name in its `depends_on`."""
         return ("awaited", name) in self._index
 
     def with_host_name(self, stack: str, name: str) -> tuple[Service, ...]:
@@ -86,7 +86,7 @@ class ServiceTable(Table[Service]):
         return self._find("config", (stack, config_id))
 
     def routed(self) -> tuple[Service, ...]:
-        """The services that have routes."""
+        """The services that the proxy serves at a domain."""
         return self._find("routed", True)
 
     def sidecars(self) -> tuple[Service, ...]:
@@ -98,7 +98,7 @@ class ServiceTable(Table[Service]):
         return self._find("partner", name)
 
     def in_quorum(self, quorum: Quorum) -> tuple[Service, ...]:
-        """The services whose tasks are the members of the quorum."""
+        """The services that declare this quorum. Their tasks together are the members of a cluster that needs a majority."""
         return self._find("quorum", quorum)
 
     def with_domain(self, domain: str) -> tuple[Service, ...]:
@@ -115,7 +115,10 @@ class ServiceTable(Table[Service]):
         return self._find("mount", source) + self._find("mount", _ANY_SOURCE)
 
     def may_mount_as_cache(self, source: str) -> bool:
-        """Whether any service mounts this source at a cache's path. A source with a placeholder matches every name."""
+        """Whether any service mounts this volume at a path that usually holds a cache.
+
+        A mount whose source has a placeholder matches every name.
+        """
         return ("cache", source) in self._index or ("cache", _ANY_SOURCE) in self._index
 
     def declares_single_writer(self, source: str) -> bool:
@@ -170,6 +173,7 @@ class RevisionTable(Table[ServiceRevision]):
         return list(filter(None, map(self.get, sorted(ids))))
 
     def with_image(self, digest: str) -> tuple[ServiceRevision, ...]:
+        """The revisions that use this image from the swarm's own store."""
         return self._find("image", digest)
 
     @staticmethod

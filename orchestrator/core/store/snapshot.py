@@ -41,7 +41,7 @@ from orchestrator.core.store.teams import TeamTable
 
 
 class Snapshot:
-    """The state after the entry `index`. It never changes."""
+    """An immutable view of all objects in the store, as they are after the log entry `index`."""
 
     __slots__ = (
         "__weakref__",
@@ -108,7 +108,7 @@ class Snapshot:
         return next(gone, "")
 
     def size(self) -> int:
-        """How many objects there are."""
+        """The number of objects of all kinds."""
         return sum(map(len, self._tables.values()))
 
     def with_index(self, index: int) -> Snapshot:
@@ -160,6 +160,8 @@ def apply_changes(
 
 
 class _SnapshotDraft:
+    """Applies changes on top of a snapshot, one by one. `finish` returns the next snapshot."""
+
     def __init__(self, base: Snapshot, stamp: Stamp | None) -> None:
         self.base = base
         self.stamp = stamp
@@ -225,6 +227,10 @@ class _SnapshotDraft:
         self.effects.append(ObjectChange(key[0], key[1], old, None))
 
     def _set_status(self, task: Task, status: Any) -> None:
+        """Stores a task's status, unless it is unchanged, would move the state back, or comes after the task has ended.
+
+        An ended task can still become ORPHANED. If the agent reports the end of an ORPHANED task, only `stopped` is set.
+        """
         before = task.status
         stored = before.state
         if stored == TASK_STATE_ORPHANED and is_final(status.state) and status.state <= TASK_STATE_REJECTED:

@@ -36,7 +36,7 @@ def is_ended(task: Task) -> bool:
 
 
 def is_wanted(task: Task) -> bool:
-    """Whether the task was not marked for shutdown. It may have exited by itself."""
+    """Whether the task's desired state is before SHUTDOWN. The task may still have exited by itself."""
     return task.desired_state < TASK_STATE_SHUTDOWN
 
 
@@ -91,7 +91,7 @@ def is_unready(task: Task) -> bool:
 
 
 def is_serving(task: Task) -> bool:
-    """Whether names, virtual IPs and published ports lead to the task."""
+    """Whether the task gets traffic through names, virtual IPs and published ports: it is healthy and should keep running."""
     return task.desired_state == TASK_STATE_RUNNING and is_healthy(task)
 
 
@@ -103,12 +103,13 @@ def is_unplaceable(task: Task) -> bool:
 
 
 def is_stuck(task: Task) -> bool:
-    """Whether a task that does not serve has a problem, and is not just starting.
+    """Whether a task that takes no traffic has a problem, and is not just starting.
 
-    It cannot be placed, fails its readiness check, has exited, or replaces a task that failed."""
+    Such a task cannot be placed, fails its readiness check, has exited, or replaces a task that failed.
+    """
     return is_unplaceable(task) or is_unready(task) or is_ended(task) or task.consecutive_failures > 0
 
 
 def needs_old_address(task: Task) -> bool:
-    """Whether a network is full, and the task can only get the address of its predecessor. The allocator says so."""
+    """Whether a new task waits for the address of the previous task in its slot, because the network has no other free one."""
     return task.status.state == TASK_STATE_NEW and cause_of(task.status) == TASK_CAUSE_TAKES_OLD_ADDRESS

@@ -61,9 +61,10 @@ class Store:
     def watch(
         self, *only: Kind[Any], limit: int = DEFAULT_WATCH_LIMIT, loop: asyncio.AbstractEventLoop | None = None
     ) -> tuple[Snapshot, Watch]:
-        """The newest state, and a watch of all later changes, or `only` of those of some kinds.
+        """Returns the newest snapshot, and a watch that reports all later changes. With `only`, it reports only those kinds.
 
-        `loop` is the reader's event loop (default: the running one)."""
+        `loop` is the reader's event loop (default: the running one).
+        """
         loop = loop or asyncio.get_running_loop()
         with self._lock:
             watch = Watch(self._snapshot, loop, limit, self._unsubscribe, only)
@@ -78,7 +79,7 @@ class Store:
 
     @contextmanager
     def record_snapshots(self) -> Iterator[Sequence[Snapshot]]:
-        """The current state, followed by the state after each entry that is applied during the block, up to MAX_RECORDED."""
+        """Yields a list that has the current snapshot, and grows by one for each entry that is applied, up to MAX_RECORDED."""
         with self._lock:
             self._recordings.append(states := [self._snapshot])
         try:
@@ -137,13 +138,16 @@ class Store:
         return _serialize_result(index, written=written, is_audited=bool(records))
 
     def capture(self) -> Callable[[], Iterable[bytes]]:
-        """Returns a function that writes the current state. It may run later and on another thread."""
+        """Returns a function that serialises the current state for a Raft snapshot. It may run later and on another thread."""
         snapshot, requests, events = self._snapshot, tuple(self._requests.values()), self.history.serialized_after(0)
         audit = self.audit.serialized_records()
         return lambda: persistence.dump(snapshot, requests, events, audit)
 
     def restore(self, index: int, chunks: Iterable[bytes]) -> None:
-        """Replaces the whole state. Raises InternalError, and changes nothing, if the snapshot is damaged or too new."""
+        """Replaces the whole state by that in a Raft snapshot.
+
+        Raises InternalError, and changes nothing, if the Raft snapshot is damaged or too new.
+        """
         with gc_paused():
             snapshot, requests, events, audit = persistence.load(index, chunks)
             self.history.replace(events)
@@ -153,6 +157,7 @@ class Store:
         self._publish_snapshot(snapshot, None)
 
     def _publish_snapshot(self, snapshot: Snapshot, effects: Iterable[ObjectChange] | None) -> None:
+        """Makes `snapshot` the current state, and notifies the watches. `effects` is None if the whole state was replaced."""
         changes = None if effects is None else tuple(effects)
         with self._lock:
             self._snapshot = snapshot

@@ -129,6 +129,7 @@ class Editor[T: StoreObject]:
         return (self._table._index if self._index is None else self._index).get((index, key)) or ()
 
     def put(self, obj: T) -> None:
+        """Adds the object, or replaces the one with the same id."""
         id_ = obj.id
         old = self._objects.get(id_)
         self._objects[id_] = obj
@@ -168,6 +169,7 @@ class NodeTable(Table[Node]):
     __slots__ = ("__weakref__",)
 
     def ids_in(self, state: NodeState.ValueType) -> tuple[str, ...]:
+        """The ids of the nodes in this state, for example DOWN."""
         return self._index.get(("state", state), ())
 
     def managers(self) -> tuple[Node, ...]:
@@ -181,6 +183,7 @@ class NodeTable(Table[Node]):
         return self._find("attachments", True)
 
     def with_port_conflicts(self) -> tuple[Node, ...]:
+        """The nodes that report that another program uses a published port."""
         return self._find("port conflicts", True)
 
     def with_volume(self, name: str) -> tuple[Node, ...]:
@@ -198,11 +201,14 @@ class NodeTable(Table[Node]):
         return self._find("contents", name)
 
     def with_differing_files(self, name: str) -> tuple[Node, ...]:
-        """The nodes that keep the old versions of files that differed when this volume was compared with its copy."""
+        """The nodes that keep files in which a checksum comparison found a difference between this volume and its copy."""
         return self._find("differing files", name)
 
     def with_volume_history(self, name: str) -> tuple[Node, ...]:
-        """The nodes whose files of this volume name had a primary node, or have replaced other files."""
+        """The nodes whose files of this volume could conflict with those of other nodes.
+
+        These files belong to a volume that has or had a primary node, or they have replaced other files of that name.
+        """
         return self._find("history", name)
 
     def ids_with_unassigned_volume(self, name: str) -> tuple[str, ...]:
@@ -265,15 +271,20 @@ def anonymous_volumes(node: Node) -> dict[str, AnonymousOwner]:
 class VolumeTable(Table[Volume]):
     """Volumes, by name, by their nodes and by their copy set.
 
+    A *copy set* is a group of volumes that are copied at one moment, and fail over together.
+
     Several nodes may have unrelated volumes of one name. If one of these moves, it gets an object only for that move: a
-    *namesake* (`Volume.namesake`). Lookups by name do not return namesakes."""
+    *namesake* (`Volume.namesake`). Lookups by name do not return namesakes.
+    """
 
     __slots__ = ()
 
     def with_primary(self, node_id: str) -> tuple[Volume, ...]:
+        """The volumes whose files on this node are the ones in use."""
         return self._find("primary", node_id)
 
     def with_copy_on(self, node_id: str) -> tuple[Volume, ...]:
+        """The volumes that are replicated to this node."""
         return self._find("copy", node_id)
 
     def in_copy_set(self, copy_set: str) -> tuple[Volume, ...]:
@@ -340,20 +351,24 @@ class ClusterTable(Table[Cluster]):
 
 
 class ImageTable(Table[Image]):
-    """The swarm's own images, by name, by the image id of each platform, by holding node, and by base image."""
+    """The images that the swarm stores itself, by name, by the image id of each platform, by node, and by base image."""
 
     __slots__ = ()
 
     def with_variant(self, image_id: str) -> tuple[Image, ...]:
+        """The images whose variant for some platform has this image id."""
         return self._find("variant", image_id)
 
     def built_from(self, digest: str) -> tuple[Image, ...]:
+        """The images whose build used this image as a base."""
         return self._find("base", digest)
 
     def held_by(self, node_id: str) -> tuple[Image, ...]:
+        """The images that this node keeps for the swarm."""
         return self._find("holder", node_id)
 
     def expendable(self) -> tuple[Image, ...]:
+        """The images that only deployments named and that nothing needs any more, so that a full node may remove them."""
         return self._find("expendable", True)
 
     def count_held_by(self, node_id: str) -> int:

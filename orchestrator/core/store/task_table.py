@@ -42,7 +42,7 @@ def slot_key(task: Task) -> SlotKey:
 
 
 def _tally_entries(task: Task) -> list[_Entry]:
-    """The counts that the task raises by one. Each is given as the tally's name, its owner and the counted key."""
+    """The counters that the task adds one to. Each is the name of an index, whose it is (such as a node's id), and a key."""
     status, id_, node_id, revision_id = task.status, task.id, task.node_id, task.revision_id
     state, wanted = status.state, is_wanted(task)
     entries: list[_Entry] = [("revision", revision_id, id_)]
@@ -80,6 +80,7 @@ def _tally_entries_of_reports(task: Task) -> Iterator[_Entry]:
 
 
 def _has_problem(task: Task) -> bool:
+    """Whether the task has an error, replaces a task that failed, or has a reason why it cannot be placed."""
     status = task.status
     return bool(status.error or task.consecutive_failures or (status.state < TASK_STATE_ASSIGNED and status.message))
 
@@ -109,6 +110,7 @@ class TaskTable(Table[Task]):
         self._tallies: Mapping[tuple[str, str], Mapping[Any, int]] = tallies
 
     def _tally(self, name: str, owner: str = "") -> Mapping[Any, int]:
+        """The counters of the index `name` for one owner, such as a node or a service."""
         return self._tallies.get((name, owner), EMPTY)
 
     def _with_ids(self, ids: Iterable[str]) -> Iterator[Task]:
@@ -119,6 +121,7 @@ class TaskTable(Table[Task]):
         return (objects[id_] for _, ids in _sorted_slots(self._by_service.get(service_id, EMPTY)) for id_ in ids)
 
     def slot_keys(self, service_id: str) -> Iterable[SlotKey]:
+        """The slots in which the service has tasks. For a global service these are node ids."""
         # Slots are usually numbered with few gaps, and a trie finds a key three times as fast as it lists one.
         slots = self._by_service.get(service_id, EMPTY)
         numbers = list(islice(filter(slots.__contains__, range(1, 2 * len(slots) + 1)), len(slots)))
@@ -149,7 +152,7 @@ class TaskTable(Table[Task]):
         return [owner for name, owner in self._tallies if name == "node"]
 
     def count_resource_holders(self, node_id: str) -> Mapping[tuple[str, bool], int]:
-        """How many tasks hold resources of the node, by revision id and by whether they are not marked for shutdown."""
+        """How many tasks hold resources on the node, by revision id and by a flag that is False for stopping tasks."""
         return self._tally("load", node_id)
 
     def with_ports_or_generic_resources(self, node_id: str) -> Iterator[Task]:
@@ -181,6 +184,7 @@ class TaskTable(Table[Task]):
         return sum(self.count_by_state(service_id).values())
 
     def any_wanted(self, service_id: str) -> bool:
+        """Whether the service has a task that is not marked for shutdown."""
         return any(desired < TASK_STATE_SHUTDOWN for _, desired, _ in self.count_by_state(service_id))
 
     def of_revision(self, revision_id: str) -> Iterator[Task]:
@@ -202,7 +206,7 @@ class TaskTable(Table[Task]):
         return self._tally("database ports", service_id)
 
     def count_running_and_healthy(self, service_id: str) -> tuple[int, int]:
-        """The number of live running tasks of a service, and how many of these are healthy."""
+        """How many tasks of the service are running and not marked for shutdown, and how many of these are healthy."""
         running = all_healthy = 0
         for (state, desired, healthy), count in self.count_by_state(service_id).items():
             if state == TASK_STATE_RUNNING and desired < TASK_STATE_SHUTDOWN:
@@ -211,6 +215,7 @@ class TaskTable(Table[Task]):
         return running, all_healthy
 
     def count_serving(self, service_id: str) -> int:
+        """How many tasks of the service get traffic: they are running, healthy, and not marked for shutdown."""
         return self.count_by_state(service_id).get((TASK_STATE_RUNNING, TASK_STATE_RUNNING, True), 0)
 
     def any_completed(self, service_id: str) -> bool:
@@ -258,7 +263,7 @@ class TaskTable(Table[Task]):
 
 
 class _NestedDraft(dict[Any, Draft[Any, Any]]):
-    """The inner maps of a nested map. Each becomes mutable at its first use, because most entries change only a few."""
+    """A draft of a map of maps. An inner map is copied only when it is first used, because a log entry changes only a few."""
 
     def __init__(self, nested: _Nested) -> None:
         self._nested = nested

@@ -11,7 +11,7 @@ from orchestrator.core.store.tables import Editor, IndexKey, Table
 
 
 class TeamTable(Table[Team]):
-    """Teams, by name and by their prefixes."""
+    """Teams, by name and by the prefixes of the object names that they own."""
 
     __slots__ = ()
 
@@ -19,7 +19,7 @@ class TeamTable(Table[Team]):
         return [team.spec for name in sorted(names) for team in self.named(name)]
 
     def owner_of(self, name: str) -> Team | None:
-        """The team that owns the name: one of its prefixes equals the name, or begins it before a separator."""
+        """The team that owns a name. A team with the prefix `shop` owns `shop`, and names like `shop_web` and `shop-db`."""
         ends = (end for end, character in enumerate(f"{name}.") if character in SEPARATORS) if self else ()
         return next((team for end in ends for team in self._find("prefix", name[:end])), None)
 
@@ -29,6 +29,7 @@ class TeamTable(Table[Team]):
 
 
 def check_team(teams: Editor[Team], old: Team | None, new: Team) -> None:
+    """Raises AlreadyExists if another team has this name, or owns one of its prefixes, domains, ports or repositories."""
     check_name(teams, old, new)
     for other in filter(None, map(teams.get, sorted(set(teams.find("all", True)) - {new.id}))):
         if shared := (

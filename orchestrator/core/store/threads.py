@@ -26,7 +26,8 @@ async def run_scan[T](snapshot: Snapshot, scan: Callable[[Snapshot], T], *, abou
 async def run_lookup[T](snapshot: Snapshot, show: Callable[[Snapshot], T]) -> T:
     """Returns `show(snapshot)`, where `show` reads a single object.
 
-    It uses `run_scan` only if there are many tasks or nodes. Otherwise the read is faster than a switch of threads."""
+    It runs on another thread only if there are many tasks or nodes. Otherwise the read is faster than a switch of threads.
+    """
     return show(snapshot) if len(snapshot.tasks) + len(snapshot.nodes) < LARGE else await run_scan(snapshot, show)
 
 

@@ -48,7 +48,7 @@ class Result:
 class Transactions:
     """Commits changes to `store` through `consensus`. `proposer` is the node id of this manager.
 
-    While `is_migrated` returns False, it refuses all writes, because they were decided on an old shape of the state."""
+    While `is_migrated` returns False, it refuses all writes, because the stored objects are still in an old format."""
 
     def __init__(
         self,
@@ -91,7 +91,7 @@ class Transactions:
         return Result(result.index, tuple(self._written_objects(changes, result.index)))
 
     async def commit_audit_record(self, record: AuditRecord) -> None:
-        """Stores the audit record of the current call now, and not in a batch that may be lost. Raises what `commit` raises."""
+        """Stores the current API call's audit record now, not in a batch that may be lost. Raises what `commit` raises."""
         call = current_call()
         record.MergeFrom(AuditRecord(actor=call.actor, at=timestamp(self._clock.wall()), count=1))
         await self.commit((), audit=[record])
@@ -112,7 +112,7 @@ class Transactions:
         data = command.SerializeToString()
         if len(data) > MAX_ENTRY_BYTES:
             raise ResourceExhausted(
-                f"a change of {len(data)} bytes is larger than an entry of the log may be ({MAX_ENTRY_BYTES}); split it"
+                f"a change of {len(data)} bytes is too large: one write may have at most {MAX_ENTRY_BYTES} bytes; split it"
             )
         committed = await self._consensus.propose(data, timeout=timeout)
         result = CommandResult.FromString(committed.result)
@@ -159,10 +159,11 @@ class Transactions:
         return leadership.is_leader and leadership.ready
 
     async def barrier(self, *, timeout: float) -> int:
-        """Waits until every earlier proposal is either applied here or lost for good. Raises Unavailable."""
+        """Waits until every earlier write is either applied on this manager or lost for good. Raises Unavailable."""
         return await self._consensus.read_barrier(timeout=timeout)
 
     def _result_of_first_attempt(self, result: CommandResult) -> Result:
+        """The result for a repeated request: the objects that its first attempt wrote, as they are now."""
         snapshot = self._store.snapshot()
         found = (snapshot.get(*unwrap_key(key)) for key in result.written)
         return Result(result.index, tuple(obj for obj in found if obj is not None), replayed=True)

@@ -22,9 +22,10 @@ DEFAULT_WATCH_LIMIT = 50_000  # objects
 
 @dataclass(frozen=True)
 class Events:
-    """The changes since the last `Events`, or since the watch began.
+    """A snapshot, and the changes that led to it since the watch last reported.
 
-    If `changes` is None, the changes are not known, and the reader must read the whole snapshot again."""
+    If `changes` is None, the changes are not known, and the reader must read the whole snapshot again.
+    """
 
     snapshot: Snapshot
     changes: tuple[ObjectChange, ...] | None

@@ -270,7 +270,7 @@ async def test_a_manager_may_change_its_address(lab: Lab) -> None:
 async def test_a_manager_that_never_comes_up_gets_no_vote(lab: Lab) -> None:
     [first] = await lab.grow(1)
     absent = Manager(lab, "absent")
-    with pytest.raises(Unavailable, match="has not caught up yet"):
+    with pytest.raises(Unavailable, match="is still receiving the swarm"):
         await first.node.add_member(absent.member, timeout=1)
     assert not first.node.is_voter("absent")
     assert [status.learner for status in first.node.status().members] == [False, True]
@@ -417,7 +417,7 @@ async def test_an_entry_that_must_not_be_applied_stops_the_member_with_the_reaso
         await write(only, b"x")
     await until(lambda: bool(failures))
     assert "an entry of a newer version" in str(failures[0])
-    with pytest.raises(Unavailable, match="has stopped taking part"):
+    with pytest.raises(Unavailable, match="shutting down after a fatal error"):
         await write(only, b"y")
 
 
