@@ -20,7 +20,7 @@ from swarm.host import durable
 from swarm.host.paths import exists, is_dir
 from swarm.identity.peers import Role, TlsFiles, TlsMaterial
 
-from orchestrator.core.raft.sealing import Sealed, Sealer
+from orchestrator.core.raft.sealing import DecryptionFailed, Sealer
 from orchestrator.manager.options import ManagerPaths
 
 log = logging.getLogger(__name__)
@@ -51,7 +51,7 @@ class _Locked:
 
     @classmethod
     def opened(cls, data: bytes, unlock_key: bytes) -> _Locked:
-        """Decrypts the file's content. Raises Sealed if the key is wrong."""
+        """Decrypts the file's content. Raises DecryptionFailed if the key is wrong."""
         fields = json.loads(Sealer(unlock_key).open(data, _CONTEXT))
         tls = TlsMaterial(*(pem.encode() for pem in fields["tls"]))
         position = fields.get("epoch", 0), fields["version"]
@@ -122,7 +122,7 @@ class ManagerKeys:
             return _Locked.opened(path.read_bytes(), unlock_key)
         except OSError as error:
             raise FailedPrecondition(f"{path}: {error.strerror}") from error
-        except Sealed:
+        except DecryptionFailed:
             raise InvalidArgument(
                 "this is not the unlock key that this manager was locked with; if the key was rotated while the manager was "
                 "down, use the one from before"

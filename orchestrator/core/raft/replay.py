@@ -8,7 +8,7 @@ from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.raft.disk import RaftDirectory
 from orchestrator.core.raft.records import JournalRecord, Kind, SegmentDamaged, SegmentScan, UnknownSchema
-from orchestrator.core.raft.sealing import Sealed, Sealer, open_sealed
+from orchestrator.core.raft.sealing import DecryptionFailed, Sealer, open_sealed
 
 type Entry = tuple[bytes, int, int]  # command, index, term: the library's order
 
@@ -86,7 +86,7 @@ class Replay:
         if record.sealed:
             try:
                 record = replace(record, payload=open_sealed(self.sealer, record.payload, record.context))
-            except Sealed as error:
+            except DecryptionFailed as error:
                 raise FailedPrecondition(f"journal {name}: {error}") from error
         match record.kind:
             case Kind.ENTRY:

@@ -21,7 +21,7 @@ _NONCE_BYTES = 12
 OVERHEAD_BYTES = _NONCE_BYTES + 16
 
 
-class Sealed(InternalError):
+class DecryptionFailed(InternalError):
     """Data was encrypted with a key that this member does not have."""
 
 
@@ -36,19 +36,21 @@ class Sealer:
         return nonce + self._cipher.encrypt(nonce, data, context)
 
     def open(self, data: bytes, context: bytes) -> bytes:
-        """Decrypts `data`. Raises Sealed if the key or the context is wrong."""
+        """Decrypts `data`. Raises DecryptionFailed if the key or the context is wrong."""
         if len(data) >= OVERHEAD_BYTES:
             with contextlib.suppress(InvalidTag):
                 return self._cipher.decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], context)
-        raise Sealed(
+        raise DecryptionFailed(
             "it is encrypted with another data key than this manager has; put the right key file back (certificates/raft.key)"
         )
 
 
 def open_sealed(sealer: Sealer | None, data: bytes, context: bytes) -> bytes:
-    """Decrypts `data`. Raises Sealed if the key is wrong or missing."""
+    """Decrypts `data`. Raises DecryptionFailed if the key is wrong or missing."""
     if sealer is None:
-        raise Sealed("it is encrypted, and this manager has no data key; put the key file back (certificates/raft.key)")
+        raise DecryptionFailed(
+            "it is encrypted, and this manager has no data key; put the key file back (certificates/raft.key)"
+        )
     return sealer.open(data, context)
 
 

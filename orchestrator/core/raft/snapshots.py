@@ -19,7 +19,7 @@ from swarm.basics.errors import FailedPrecondition, InternalError
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.raft.disk import RaftDirectory, StoredFile
-from orchestrator.core.raft.sealing import OVERHEAD_BYTES, Sealed, Sealer, open_sealed
+from orchestrator.core.raft.sealing import OVERHEAD_BYTES, DecryptionFailed, Sealer, open_sealed
 
 SCHEMA = 1
 PART_BYTES = 512 << 10  # size of the parts in a transfer
@@ -139,7 +139,7 @@ class SnapshotStore:
             if kind == _SEALED:
                 try:
                     yield _STATE, open_sealed(self._sealer, data, _associated_data(number))
-                except Sealed as error:
+                except DecryptionFailed as error:
                     raise FailedPrecondition(f"snapshot {name}: {error}") from error
             else:
                 yield kind, data

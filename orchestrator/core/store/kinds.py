@@ -212,12 +212,12 @@ def references(task: types.TaskSpec) -> Iterator[tuple[Kind[Any], Reference]]:
                 yield kind, reference
 
 
-def named_by(task: types.TaskSpec) -> Iterator[Key]:
+def keys_used_by_task(task: types.TaskSpec) -> Iterator[Key]:
     """The keys of all objects that a stored task spec refers to."""
     return ((kind, reference.id) for kind, reference in references(task))
 
 
 def keys_used_by(spec: types.ServiceSpec) -> Iterator[Key]:
     """The keys of all objects that a stored service spec refers to: those of its tasks, and the secrets of its routes."""
-    yield from named_by(spec.task)
+    yield from keys_used_by_task(spec.task)
     yield from ((SECRET, secret.id) for secret in route_secrets(spec.routes))

@@ -141,7 +141,7 @@ def with_config(version, data, image="good"):
 
 
 def config_of(world):
-    return [world.snapshot.get(*key).spec.data for key in kinds.named_by(world.service("api").spec.task)]
+    return [world.snapshot.get(*key).spec.data for key in kinds.keys_used_by_task(world.service("api").spec.task)]
 
 
 def test_the_config_of_a_failed_release_does_not_count_as_served(world) -> None:
@@ -229,4 +229,4 @@ def test_a_kept_database_keeps_the_config_of_its_version(is_requested) -> None:
         world.roll_back_stack()
         world.finish()
     spec = world.service("db").spec
-    assert [world.snapshot.get(*key).spec.data for key in kinds.named_by(spec.task)] == [b"two"]
+    assert [world.snapshot.get(*key).spec.data for key in kinds.keys_used_by_task(spec.task)] == [b"two"]

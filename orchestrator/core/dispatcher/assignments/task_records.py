@@ -224,7 +224,7 @@ class TaskRecords:
             uses = _Uses(service_id, tuple(needs), networks)  # enough to keep it running
             with self._faults.guard(STEP, kinds.TASK, task.id):
                 revision = snapshot.revisions.get(revision_id) if phase.placed else None
-                needs += kinds.named_by(revision.spec.task) if revision is not None else ()
+                needs += kinds.keys_used_by_task(revision.spec.task) if revision is not None else ()
                 uses = self._uses[key] = _intern_uses(uses._replace(needs=tuple(needs)))
         return uses
 

@@ -53,7 +53,7 @@ def return_to(
     `empty` names the volumes that are known to have no files."""
     stack = history.as_served(target)
     own = {spec.name for spec in (*stack.secrets, *stack.configs)}
-    kept = {key for revision in history.snapshot.revisions for key in kinds.named_by(revision.spec.task)}
+    kept = {key for revision in history.snapshot.revisions for key in kinds.keys_used_by_task(revision.spec.task)}
     for spec in stack.services:
         for kind, reference in kinds.references(spec.task):
             if reference.name not in own or (kind, reference.id) not in kept:

@@ -321,7 +321,9 @@ class Rules:
             kept = sorted(snapshot.revisions.of_service(service.id), key=lambda revision: revision.number)
             assert {revision.id for revision in kept[:-KEPT_REVISIONS]} <= referenced
         for secret in snapshot.table(kinds.SECRET):
-            named = any((kinds.SECRET, secret.id) in kinds.named_by(one.spec.task) for one in snapshot.revisions)
+            named = any(
+                (kinds.SECRET, secret.id) in kinds.keys_used_by_task(one.spec.task) for one in snapshot.revisions
+            )
             assert named or not snapshot.table(kinds.SECRET).is_outdated(secret), f"an old {secret.spec.name} is left"
         for service_id in snapshot.tasks.service_ids():
             assert service_id in snapshot.services, "tasks of a removed service are left"

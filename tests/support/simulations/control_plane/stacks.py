@@ -121,7 +121,7 @@ class StackWorld(ReleaseWorld):
             for id_ in self.snapshot.services.ids()
             for task in self.serving(id_)
         ]
-        files = (self.snapshot.get(*key) for spec in specs for key in kinds.named_by(spec.task))
+        files = (self.snapshot.get(*key) for spec in specs for key in kinds.keys_used_by_task(spec.task))
         return {*map(version_of, specs), *(file.spec.data.decode() for file in files)}
 
     def _write(self, commits: Commits) -> None:

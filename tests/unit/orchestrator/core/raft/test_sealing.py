@@ -10,7 +10,7 @@ from swarm.basics.errors import FailedPrecondition
 from orchestrator.core.consensus import Member
 from orchestrator.core.raft import membership
 from orchestrator.core.raft.journal import Journal
-from orchestrator.core.raft.sealing import KEY_BYTES, Sealed, Sealer, sealer_from
+from orchestrator.core.raft.sealing import KEY_BYTES, DecryptionFailed, Sealer, sealer_from
 from orchestrator.core.raft.snapshots import SnapshotDamaged, SnapshotStore
 from tests.support.simulations.raft.virtual_disk import VirtualDirectory
 
@@ -33,7 +33,7 @@ def test_the_format_is_that_of_the_released_versions(data: bytes) -> None:
     sealed = key(1).seal(data, b"here")
     assert released.decrypt(sealed[:12], sealed[12:], b"here") == data
     for damaged, context in [(sealed, b"there"), (sealed[:-1], b"here"), (sealed[:20], b"here"), (b"", b"here")]:
-        with pytest.raises(Sealed):
+        with pytest.raises(DecryptionFailed):
             key(1).open(damaged, context)
 
 
@@ -108,7 +108,7 @@ def test_a_key_is_made_once(tmp_path: Path) -> None:
     first, again = sealer_from(path), sealer_from(path)
     assert first is not None and again is not None
     assert again.open(first.seal(b"x", b"place"), b"place") == b"x"
-    with pytest.raises(Sealed):
+    with pytest.raises(DecryptionFailed):
         again.open(first.seal(b"x", b"place"), b"another place")
     assert path.stat().st_mode & 0o077 == 0
     path.write_bytes(b"short")

@@ -26,7 +26,7 @@ from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import (
 
 BUGS = [
     (task_records, "endpoints_of", lambda found, *_: found.id == "t1"),
-    (kinds, "named_by", lambda spec: spec.container.hostname == "odd"),
+    (kinds, "keys_used_by_task", lambda spec: spec.container.hostname == "odd"),
     (tracker, "service_endpoints_of", lambda found, *_: found.id == "web"),
     (proxies.Proxies, "_put", lambda _, type_, id_, message: id_ == "web"),
 ]
