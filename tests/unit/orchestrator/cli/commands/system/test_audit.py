@@ -138,10 +138,10 @@ async def test_a_flood_of_refusals_is_counted_in_few_entries_also_through_an_ele
 def test_strangers_and_nodes_displace_only_their_own_records() -> None:
     log = AuditLog()
     log.add([AuditRecord(type="change"), AuditRecord(type="refusal")])
-    before = log.all()
+    before = log.serialized_records()
     for flood in ({"type": "refusal", "actor": {"role": "anonymous"}}, {"type": "change", "node": "w1"}):
         log.add(AuditRecord(detail="x" * 300, **flood) for _ in range(4000))
-    assert log.all()[:2] == before and sum(map(len, log.all()[2:])) <= 2 * OTHER_BYTES
+    assert log.serialized_records()[:2] == before and sum(map(len, log.serialized_records()[2:])) <= 2 * OTHER_BYTES
 
 
 def test_every_method_has_a_description_whatever_its_request() -> None:
