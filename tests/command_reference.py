@@ -30,7 +30,7 @@ from agent.images import contexts
 from agent.runtime import device_requests
 from orchestrator.cli.flags import text_files
 from orchestrator.cli.formatting import templates
-from orchestrator.cli.main import app
+from orchestrator.cli.main import CONTAINER_COMMANDS, app
 from orchestrator.cli.startup.lazy import walk
 from orchestrator.core.controllers import runs
 from orchestrator.core.identity import certificates
@@ -146,8 +146,10 @@ def _commands() -> Iterator[str]:
     yield "All commands with their arguments and flags, as `--help` shows them."
     yield "See also the [exit codes](scripts.md), the [limits](promises.md#limits),"
     yield "and [what differs from Docker](docker.md).\n"
+    repeated = {f"swarmctl container {name}" for name in CONTAINER_COMMANDS}  # they have a section at the top level
     for context in walk(typer.main.get_command(app)):
-        yield from _section(context)
+        if context.command_path not in repeated:
+            yield from _section(context)
 
 
 def _limits() -> Iterator[str]:

@@ -7,6 +7,7 @@ from typing import Any
 lazy from collections.abc import Callable, Iterable
 
 import typer
+lazy from swarm.basics.names import STACK_LABEL
 lazy from swarm.basics.packing import unpacked
 lazy from swarm.v1.containers_pb2 import ListContainersRequest
 lazy from swarm.v1.control_pb2 import ListRequest
@@ -74,6 +75,10 @@ def containers_and_services(ctx: typer.Context, incomplete: str) -> list[str]:
     return sorted({*containers(ctx, incomplete), *names_of("service")(ctx, incomplete)})
 
 
+def containers_services_and_stacks(ctx: typer.Context, incomplete: str) -> list[str]:
+    return sorted({*containers_and_services(ctx, incomplete), *names_of("stack")(ctx, incomplete)})
+
+
 def _names(client: Session, kind: str) -> Iterable[str]:
     """The names of one kind that the shell can complete.
 
@@ -85,6 +90,9 @@ def _names(client: Session, kind: str) -> Iterable[str]:
     match kind:
         case "service":
             return [summary.service.spec.name for summary in first_page(lambda stub: stub.ListServices).services]
+        case "stack":
+            services = first_page(lambda stub: stub.ListServices).services
+            return {summary.service.spec.labels.get(STACK_LABEL, "") for summary in services} - {""}
         case "image":
             services = first_page(lambda stub: stub.ListServices).services
             return {summary.service.spec.task.container.image for summary in services}

@@ -66,11 +66,19 @@ CONTAINER_COMMANDS: dict[str, CommandEntry] = {
     "rm": CommandEntry(".container.lifecycle:rm", "Remove containers"),
     "rename": CommandEntry(".container.lifecycle:rename", "Rename a container"),
     "update": CommandEntry(".container.lifecycle:update", "Change the limits of containers"),
-    "inspect": CommandEntry(".container.listing:inspect", "Show details of containers, tasks and other objects"),
+    "inspect": CommandEntry(".container.listing:inspect", "Show details of any object, with Docker's fields"),
     "port": CommandEntry(".container.listing:port", "Show the published ports of a container"),
     "diff": CommandEntry(".container.listing:diff", "Show which files of a container differ from its image"),
     "commit": CommandEntry(".container.lifecycle:commit", "Create an image from a container"),
     "export": CommandEntry(".container.lifecycle:export", "Export a container's filesystem as a tar archive"),
+    "logs": CommandEntry(".service.logs:target_logs", "Show the logs of a stack, service or container"),
+    "stats": CommandEntry(".container.stats:stats", "Show the resource usage of stacks, services or containers"),
+    "top": CommandEntry(".container.stats:top", "Show the processes of a stack, service or container"),
+    "exec": CommandEntry(".container.exec:exec_", "Run a command in a service or container", REST_IS_COMMAND),
+    "debug": CommandEntry(".container.exec:debug", "Open a shell in a service whose image has none", REST_IS_COMMAND),
+    "cp": CommandEntry(".container.cp:cp", "Copy files to or from a service or container"),
+    "port-forward": CommandEntry(".container.port_forward:port_forward", "Forward ports to a service or container"),
+    "attach": CommandEntry(".container.exec:attach", "Attach to the main process of a service or container"),
 }
 
 GROUPS: dict[str, CommandGroup] = {
@@ -121,7 +129,7 @@ GROUPS: dict[str, CommandGroup] = {
         },
     ),
     "console": CommandGroup(
-        "Serve the console at a domain, with logins",
+        "Serve the web console at a domain, for users who log in",
         {
             "enable": CommandEntry(".console:enable", "Turn the console on, or change its domain"),
             "disable": CommandEntry(".console:disable", "Turn the console off"),
@@ -182,11 +190,12 @@ GROUPS: dict[str, CommandGroup] = {
         },
     ),
     "container": CommandGroup(
-        "Manage standalone containers; see also run, ps, rm …",
+        "Manage standalone containers: run, ps, stop, rm and more\n\n"
+        "All commands but `ls` and `prune` also work without the word `container`, as in `swarmctl run`.",
         {
             "ls": CONTAINER_COMMANDS["ps"],
+            **CONTAINER_COMMANDS,
             "prune": CommandEntry(".container.lifecycle:prune", "Remove all stopped containers"),
-            **{name: replace(entry, hidden=True) for name, entry in CONTAINER_COMMANDS.items()},
         },
     ),
     "network": CommandGroup(
@@ -283,7 +292,7 @@ GROUPS: dict[str, CommandGroup] = {
             ),
             "upgrade": CommandEntry(".swarm.upgrade:upgrade", "Upgrade every host over ssh, or go back"),
             "recommended": CommandEntry(".swarm.recommended:recommended", "Show and turn on the recommended settings"),
-            "notify": CommandEntry(".swarm.notifications:notify", "Report problems to a webhook, or send it a test"),
+            "notify": CommandEntry(".swarm.notifications:notify", "Send alerts about problems to a webhook, or test it"),
             "recover": CommandEntry(".swarm.membership:recover", "Recover from a lost quorum with this manager alone"),
             "snapshot": CommandEntry(".swarm.snapshots:app", "Save, inspect and restore the state of the swarm"),
             "resume": CommandEntry(".swarm.snapshots:resume", "Let a restored swarm take the place of the original"),
@@ -316,7 +325,7 @@ GROUPS: dict[str, CommandGroup] = {
         },
     ),
     "monitoring": CommandGroup(
-        "Watch the swarm with Prometheus and Grafana",
+        "Run Prometheus, which keeps the metrics for charts and alerts",
         {
             "enable": CommandEntry(".monitoring:enable", "Run Prometheus with alert rules for all nodes"),
             "open": CommandEntry(".monitoring:open_", "Make Prometheus available to a browser on this machine"),
@@ -357,19 +366,11 @@ COMMANDS: dict[str, CommandEntry] = {
     "import": CommandEntry(".stack.docker_import:import_", "Write Compose files for what a Docker Swarm runs"),
     "login": CommandEntry(".image.login:login", "Log the whole swarm in to a registry"),
     "logout": CommandEntry(".image.login:logout", "Remove the swarm's credentials for registries"),
-    "exec": CommandEntry(".container.exec:exec_", "Run a command in a running container or task", REST_IS_COMMAND),
-    "logs": CommandEntry(".service.logs:target_logs", "Show the logs of a container, a service or a task"),
-    "attach": CommandEntry(".container.exec:attach", "Attach to a running container or task"),
-    "cp": CommandEntry(".container.cp:cp", "Copy files between a container or task and this machine"),
-    "top": CommandEntry(".container.stats:top", "Show the processes of a container or task"),
-    "stats": CommandEntry(".container.stats:stats", "Show the resource usage of containers and tasks"),
-    "debug": CommandEntry(".container.exec:debug", "Open a shell of the host in a container or task", REST_IS_COMMAND),
-    "port-forward": CommandEntry(".container.port_forward:port_forward", "Forward local ports to a container or task"),
     "status": CommandEntry(".system.status:status", "Show all problems of the swarm, and what to do"),
     "watch": CommandEntry(".system.watch:watch", "Show the swarm live in this terminal"),
     "events": CommandEntry(".system.events:events", "Show what happened in the swarm"),
     "audit": CommandEntry(".system.audit:audit", "Show who did what in the swarm"),
-    "dashboard": CommandEntry(".system.dashboard:dashboard", "Show the swarm in a browser"),
+    "dashboard": CommandEntry(".system.dashboard:dashboard", "Serve the web console on this machine, for you alone"),
     "docker-api": CommandEntry(".system.docker_api:docker_api", "Let Docker's own clients manage the swarm"),
     "doctor": CommandEntry(".system.doctor:doctor", "Check the hosts and their network for problems"),
     "lab": CommandEntry(".lab:app", "A whole swarm on this machine, each host a network namespace"),
@@ -383,14 +384,14 @@ SHORT_FORMS = {
 }  # fmt: skip
 COMMANDS.update({short: replace(GROUPS["image"].commands[name], hidden=True) for short, name in SHORT_FORMS.items()})
 
-# The sections of `--help`, by task. The last one has the commands for containers, and whatever no other names.
+# The sections of `--help`, by task. Only `container --help` lists the commands that take nothing but standalone containers.
 SECTIONS = {
-    "Common Commands": "stack service status logs exec dashboard",
-    "Application Commands": "route volume network secret config image source import",
-    "Swarm Commands": "swarm node context lab plugin system docker-api",
-    "Monitoring Commands": "watch events stats monitoring console doctor info version",
-    "Access Commands": "user team provider cert audit login logout registry trust",
-    "Container Commands": "container run ps",
+    "Common Commands": "stack, service, status, logs, stats, exec",
+    "Debugging Commands": "debug, cp, top, port-forward, attach, inspect, doctor",
+    "Monitoring Commands": "watch, dashboard, console, monitoring, swarm notify, events",
+    "Application Commands": "route, volume, network, secret, config, image, source, import, container",
+    "Swarm Commands": "swarm, node, context, lab, plugin, system, docker-api, info, version",
+    "Access Commands": "user, team, provider, cert, audit, login, logout, registry, trust",
 }
 
 # What to use instead of Docker's other commands.
@@ -413,22 +414,26 @@ class Root(LazyGroup):
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
         """Writes the help's lists: first the commands, as in Docker, and then the options."""
-        sections = {title: names.split() for title, names in SECTIONS.items()}
-        placed = {name for names in sections.values() for name in names}
-        shown = [name for name, command in self.commands.items() if not command.hidden]
-        sections["Container Commands"] += [name for name in shown if name not in placed]
-        width = max(map(len, shown))
+        sections = {title: names.split(", ") for title, names in SECTIONS.items()}
+        width = max(len(name) for names in sections.values() for name in names)
         for title, names in sections.items():
             with formatter.section(title):
-                formatter.write_dl([(name.ljust(width), self.commands[name].help or "") for name in names])
+                formatter.write_dl([(name.ljust(width), _summary(name)) for name in names])
         with formatter.section("Options"):
             formatter.write_dl([record for each in self.get_params(ctx) if (record := each.get_help_record(ctx))])
+
+
+def _summary(command: str) -> str:
+    """The first line of help for a command such as `logs` or `swarm notify`."""
+    group, _, name = command.rpartition(" ")
+    entry = GROUPS[group].commands[name] if group else GROUPS.get(name) or COMMANDS[name]
+    return entry.help.partition("\n")[0]
 
 
 app = typer.Typer(
     cls=Root,
     name="swarmctl",
-    help="Manage a swarm: services, stacks, containers, nodes, networks and images.",
+    help="Manage a swarm: stacks, services, nodes, networks and images.",
     epilog="The Debian package installs this help as man pages: `man swarmctl`.",
     pretty_exceptions_enable=False,
     rich_markup_mode=None,

@@ -166,7 +166,7 @@ def lazy_group(name: str, group: CommandGroup) -> LazyGroup:
     built = LazyGroup(
         name=name,
         help=group.help,
-        short_help=group.help,
+        short_help=group.help.partition("\n")[0],
         context_settings=dict(CONTEXT_SETTINGS),
         no_args_is_help=True,
         rich_markup_mode=None,

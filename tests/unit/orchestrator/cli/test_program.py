@@ -20,7 +20,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion
 from orchestrator.cli import main as program
-from orchestrator.cli.startup.lazy import load
+from orchestrator.cli.startup.lazy import load, walk
 from tests import ROOT
 from tests.support.cli.scripted import Result, Script, Served
 
@@ -85,9 +85,20 @@ def test_no_line_of_a_groups_help_is_cut_off(
 def test_help_lists_each_command_once_and_the_common_ones_first(capsys: pytest.CaptureFixture[str]) -> None:
     assert program.run(["--help"]) == 0
     commands = capsys.readouterr().out.partition("Common Commands:")[2].partition("Options:")[0]
-    listed = [line.split()[0] for line in commands.splitlines() if line.startswith("  ") and line[2] != " "]
-    shown = [*program.GROUPS, *(name for name, entry in program.COMMANDS.items() if not entry.hidden)]
-    assert listed[:2] == ["stack", "service"] and sorted(listed) == sorted(shown)
+    listed = [line.split("  ")[1] for line in commands.splitlines() if line.startswith("  ") and line[2] != " "]
+    assert listed[:2] == ["stack", "service"] and len(listed) == len(set(listed))
+    assert {"debug", "cp", "top", "port-forward"} <= set(listed[:12]) and "swarm notify" in listed
+    assert not {"run", "ps", "restart", "rm"} & set(listed)
+    assert program.run(["container", "--help"]) == 0
+    listed += [line.split()[0] for line in capsys.readouterr().out.partition("Commands:\n")[2].splitlines()]
+    assert {*program.GROUPS, *program.COMMANDS} - set(listed) == set(program.SHORT_FORMS)
+
+
+def test_a_command_that_only_container_lists_keeps_its_completion_and_its_pages() -> None:
+    root = program.root_command()
+    assert [item.value for item in root.shell_complete(typer.Context(root), "rest")] == ["restart"]
+    assert {"swarmctl restart", "swarmctl container restart"} <= {context.command_path for context in walk(root)}
+    assert "## swarmctl restart\n" in (ROOT / "docs/reference/commands.md").read_text()
 
 
 @pytest.mark.parametrize("entry", ENTRIES, ids=lambda entry: "")
