@@ -146,7 +146,7 @@ def _commands() -> Iterator[str]:
     yield "All commands with their arguments and flags, as `--help` shows them."
     yield "See also the [exit codes](scripts.md), the [limits](promises.md#limits),"
     yield "and [what differs from Docker](docker.md).\n"
-    repeated = {f"swarmctl container {name}" for name in CONTAINER_COMMANDS}  # they have a section at the top level
+    repeated = {f"swarmctl container {name}" for name in (*CONTAINER_COMMANDS, "ls")}  # the top level has them
     for context in walk(typer.main.get_command(app)):
         if context.command_path not in repeated:
             yield from _section(context)

@@ -3,6 +3,7 @@
     main, startup/, completion    the command table, late loading of commands, shell completion
     commands/                     the commands
     invocation, container_host    what most commands need: the session, arguments, the host of standalone containers
+    hints                         the right command for a user who gave a service or stack instead of a container
     flags/, objects/              flags, and ways to list and remove objects, that several commands share
     formatting/, progress/        output
     builds/, images/, pushing/    building and sending images

@@ -20,6 +20,11 @@ lazy from orchestrator.cli.container_host import ContainerHost
 lazy from orchestrator.client.session import Session
 
 COMPLETION_TIMEOUT = 1.0  # seconds; short, because the user waits after pressing the tab key
+_IN_SERVICE_SPEC: dict[str, Callable[[Any], str]] = {
+    "service": lambda spec: spec.name,
+    "stack": lambda spec: spec.labels.get(STACK_LABEL, ""),
+    "image": lambda spec: spec.task.container.image,
+}
 
 
 def names_of(kind: str) -> Callable[[typer.Context, str], list[str]]:
@@ -88,14 +93,9 @@ def _names(client: Session, kind: str) -> Iterable[str]:
         return client.control(stale=True).call(method, ListRequest(kind=kind), timeout=COMPLETION_TIMEOUT)
 
     match kind:
-        case "service":
-            return [summary.service.spec.name for summary in first_page(lambda stub: stub.ListServices).services]
-        case "stack":
+        case "service" | "stack" | "image":
             services = first_page(lambda stub: stub.ListServices).services
-            return {summary.service.spec.labels.get(STACK_LABEL, "") for summary in services} - {""}
-        case "image":
-            services = first_page(lambda stub: stub.ListServices).services
-            return {summary.service.spec.task.container.image for summary in services}
+            return {_IN_SERVICE_SPEC[kind](summary.service.spec) for summary in services} - {""}
         case "node":
             nodes = first_page(lambda stub: stub.ListNodes).nodes
             return [node.spec.name or node.description.hostname or node.id for node in nodes]

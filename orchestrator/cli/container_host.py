@@ -5,16 +5,17 @@ the swarm; the managers then forward the calls to it.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any, cast
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
-from swarm.basics.names import NODE_METADATA_KEY
+from swarm.basics.names import NODE_METADATA_KEY, STACK_LABEL
 lazy import grpc
 lazy from swarm.v1.container_calls_pb2_grpc import ContainersStub
 lazy from swarm.v1.containers_pb2 import ContainerRequest, LocalContainer
 lazy from swarm.v1.containers_pb2_grpc import NodeContainersStub
-lazy from swarm.v1.control_pb2 import GetRequest
+lazy from swarm.v1.control_pb2 import Filter, GetRequest, ListRequest
 lazy from swarm.v1.inside_pb2 import Opening
 lazy from swarm.v1.inside_pb2_grpc import InsideStub, NodeInsideStub
 lazy from swarm.v1.node_pb2_grpc import BuildHostStub, ImagesStub, NodeAgentStub
@@ -77,7 +78,7 @@ class ContainerHost:
 def container_named(session: Session, node: str, reference: str) -> tuple[ContainerHost, LocalContainer] | None:
     """The container that `reference` means, for commands that also take tasks. None if it can only be a task.
 
-    The name of a service takes precedence over the beginning of a container's id.
+    The name of a service or stack takes precedence over the beginning of a container's id.
     Raises SwarmError if `node` is given and does not have it, or if there is no manager to look for a task."""
     host = ContainerHost(session, node)
     if node:
@@ -91,18 +92,34 @@ def container_named(session: Session, node: str, reference: str) -> tuple[Contai
             raise
         return None
     is_prefix = container.name != reference.removeprefix("/") and len(reference) < SHORT_ID
-    return None if is_prefix and _is_service(session, reference) else (host, container)
+    with suppress(SwarmError):  # containers work without managers
+        if is_prefix and session.has_managers and (_is_service(session, reference) or is_stack(session, reference)):
+            return None
+    return host, container
 
 
 def _is_service(session: Session, name: str) -> bool:
-    """Whether a service has exactly this name. False if no manager responds."""
-    if not session.has_managers:
-        return False
+    """Whether a service has exactly this name. Raises SwarmError if no manager responds."""
     try:
         found = session.control(stale=True).call(lambda stub: stub.GetService, GetRequest(reference=name))
-    except SwarmError:
+    except NotFound, InvalidArgument:  # no id begins with the name, or several do
         return False
     return found.summary.service.spec.name == name
+
+
+def is_stack(session: Session, name: str) -> bool:
+    """Whether a stack has this name, and no service does. Raises SwarmError if no manager responds."""
+    request = ListRequest(filters=[Filter(key="label", value=f"{STACK_LABEL}={name}")], page_size=1, stale=True)
+    found = session.control().call(lambda stub: stub.ListServices, request)
+    return bool(found.services) and not _is_service(session, name)
+
+
+def nothing_named(name: str) -> NotFound:
+    """The error of the commands that take all of these kinds."""
+    return NotFound(
+        f'there is no container, service, task or stack "{name}"; `swarmctl service ls` lists the services, '
+        "and `swarmctl ps --all-nodes` the standalone containers"
+    )
 
 
 def check_running(container: LocalContainer) -> None:

@@ -51,6 +51,14 @@ ContainerOrTask = Annotated[
         metavar="CONTAINER|SERVICE|TASK", help="Name or id", autocompletion=completion.containers_and_services
     ),
 ]
+StackOrContainer = Annotated[
+    str,
+    typer.Argument(
+        metavar="STACK|SERVICE|TASK|CONTAINER",
+        help="Name or id",
+        autocompletion=completion.containers_services_and_stacks,
+    ),
+]
 DetachKeys = Annotated[str, typer.Option("--detach-keys", metavar="KEYS", help="Key sequence for detaching")]
 DETACH_KEYS = "ctrl-p,ctrl-q"
 JsonFormat = Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="Output format")]
@@ -115,17 +123,25 @@ def one_of[T](known: Mapping[str, T], word: str, flag: str) -> T:
     return known[word]
 
 
+class FailedForSome(typer.Exit):
+    """Ends a command that has printed an error for each of these references. The exit code is that of the first error."""
+
+    def __init__(self, errors: Mapping[str, SwarmError]) -> None:
+        super().__init__(next(iter(errors.values())).exit_code)
+        self.errors = errors
+
+
 def for_each(references: Iterable[str], action: Callable[[str], None]) -> None:
     """Calls `action` for each reference, and continues after errors. Then exits with the exit code of the first error."""
-    failed: SwarmError | None = None
+    errors: dict[str, SwarmError] = {}
     for reference in references:
         try:
             action(reference)
         except SwarmError as error:
             output.alert("Error", str(error))
-            failed = failed or error
-    if failed is not None:
-        raise typer.Exit(failed.exit_code) from failed
+            errors.setdefault(reference, error)
+    if errors:
+        raise FailedForSome(errors) from next(iter(errors.values()))
 
 
 def inspect_each[T](

@@ -52,7 +52,7 @@ def _files(noun: str) -> CommandGroup:
 
 # In `run` and `create`, -h is --hostname, as in Docker.
 _RUN_SETTINGS = {**REST_IS_COMMAND, "help_option_names": ["--help"]}
-CONTAINER_COMMANDS: dict[str, CommandEntry] = {
+_FOR_CONTAINERS = {
     "run": CommandEntry(".container.run:run", "Run a command in a new container on one host", _RUN_SETTINGS),
     "create": CommandEntry(".container.run:create", "Create a container without starting it", _RUN_SETTINGS),
     "ps": CommandEntry(".container.listing:ps", "List standalone containers"),
@@ -80,6 +80,7 @@ CONTAINER_COMMANDS: dict[str, CommandEntry] = {
     "port-forward": CommandEntry(".container.port_forward:port_forward", "Forward ports to a service or container"),
     "attach": CommandEntry(".container.exec:attach", "Attach to the main process of a service or container"),
 }
+CONTAINER_COMMANDS = {name: replace(entry, has_hints=True) for name, entry in _FOR_CONTAINERS.items()}
 
 GROUPS: dict[str, CommandGroup] = {
     "service": CommandGroup(
@@ -191,7 +192,7 @@ GROUPS: dict[str, CommandGroup] = {
     ),
     "container": CommandGroup(
         "Manage standalone containers: run, ps, stop, rm and more\n\n"
-        "All commands but `ls` and `prune` also work without the word `container`, as in `swarmctl run`.",
+        "`ls` is the same as `ps`. All others but `prune` also work without the word `container`, as in `swarmctl run`.",
         {
             "ls": CONTAINER_COMMANDS["ps"],
             **CONTAINER_COMMANDS,
@@ -292,7 +293,9 @@ GROUPS: dict[str, CommandGroup] = {
             ),
             "upgrade": CommandEntry(".swarm.upgrade:upgrade", "Upgrade every host over ssh, or go back"),
             "recommended": CommandEntry(".swarm.recommended:recommended", "Show and turn on the recommended settings"),
-            "notify": CommandEntry(".swarm.notifications:notify", "Send alerts about problems to a webhook, or test it"),
+            "notify": CommandEntry(
+                ".swarm.notifications:notify", "Send alerts about problems to a webhook, or test it"
+            ),
             "recover": CommandEntry(".swarm.membership:recover", "Recover from a lost quorum with this manager alone"),
             "snapshot": CommandEntry(".swarm.snapshots:app", "Save, inspect and restore the state of the swarm"),
             "resume": CommandEntry(".swarm.snapshots:resume", "Let a restored swarm take the place of the original"),
@@ -566,7 +569,10 @@ def _report(error: Exception, fail: Callable[[str, int], int]) -> int:
     # No import is necessary: if the error is a SwarmError, its module is loaded already.
     errors = sys.modules.get("swarm.basics.errors")
     if errors is not None and isinstance(error, errors.SwarmError):
-        return fail(str(error), error.exit_code)
+        exit_code = fail(str(error), error.exit_code)
+        for hint in getattr(error, "__notes__", ()):
+            output.note(hint)
+        return exit_code
     if isinstance(error, UnicodeEncodeError) and error.encoding == "utf-8":  # an argument contains invalid UTF-8
         return fail(f"{error.object!r} is not text in UTF-8", EXIT_USAGE)
     if isinstance(error, OSError) and error.strerror:

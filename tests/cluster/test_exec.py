@@ -1,6 +1,7 @@
 """Runs commands inside tasks from a machine that has only a certificate, while an agent restarts."""
 
 import os
+import re
 import subprocess
 import time
 from pathlib import Path
@@ -83,3 +84,26 @@ def test_the_shell_of_debug_finds_the_neighbours_of_its_task(lab: TestLab) -> No
     assert lab.swarmctl("debug", "api", "cat", *files) == lab.swarmctl("exec", "api", "cat", *files)
     assert lab.swarmctl("debug", "api", "getent", "ahostsv4", "legacy").split()[0] == "192.0.2.1"
     assert lab.swarmctl("debug", "api", "getent", "ahostsv4", "orders").split()[2] == "orders"
+
+
+def test_the_short_commands_take_a_stack_or_name_the_command_that_does(lab: TestLab, tmp_path: Path) -> None:
+    for name in ("api", "db"):
+        label, script = "--label=com.docker.stack.namespace=shop", f"echo I am {name}; exec sleep 1000"
+        lab.swarmctl("service", "create", f"--name=shop_{name}", label, "--init", "web", "sh", "-c", script)
+    lab.swarmctl("service", "stop", "shop_db")
+    assert sorted(lab.swarmctl("logs", "--all", "--raw", "shop").splitlines()) == ["I am api", "I am db"]
+    assert lab.swarmctl("stats", "--no-stream", "--format", "{{.Name}}", "shop") == "shop_api.1\n"
+    assert "`swarmctl service ls`" in lab.run("ps").stderr
+    assert "`swarmctl debug shop_api`" in lab.run("exec", "shop_api", "zsh").stderr
+    assert "`swarmctl exec shop_api COMMAND`" in lab.run("exec", "shop", "true").stderr
+    assert "`swarmctl port-forward shop_api PORT`" in lab.run("port-forward", "shop", ":80").stderr
+    assert lab.run("restart", "shop_api", node="w1").stderr == "Error: No such container: shop_api\n"
+
+    away = lab.outside(tmp_path / "ann", "m2")
+    done = subprocess.run(
+        [SWARMCTL, "start", "shop_db"], env=away, capture_output=True, text=True, timeout=60, check=False
+    )
+    assert (done.returncode, done.stdout) == (2, "")  # it would have to choose a node
+    (hinted,) = re.findall(r"^Hint: .*`swarmctl (.*)`", done.stderr, re.MULTILINE)
+    lab.swarmctl(*hinted.split())
+    assert len(lab.running("shop_db")) == 1

@@ -33,6 +33,7 @@ from orchestrator.api.nodes.parts import AnswerBatch, NodeQuestion
 from orchestrator.api.nodes.reads import AgentReader, AskSessions, no_sessions
 from orchestrator.core.consensus import Consensus
 from orchestrator.core.queries.lookup import find_service_or_task, name_of_task
+from orchestrator.core.queries.stacks import services_of
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.core.store.events import task_attributes
 from orchestrator.core.store.states import is_serving
@@ -137,19 +138,26 @@ class InsideService(InsideServicer):
         return NodeQuestion([node for node, _ in asked], partial(self._look_at_all, asked, names))
 
     async def _running_tasks(self, references: Iterable[str]) -> Collection[types_pb2.Task]:
-        """The running tasks that the references mean, or all running tasks if there are no references."""
+        """The running tasks that the references mean, or all running tasks if there are no references.
+
+        A reference may be the name of a stack, unless a service has that name too."""
         if not references:
             seen = self._seen().tasks
             return await run_scan(self.store.snapshot(), lambda _: list(filter(_runs, seen)))
         found: dict[str, types_pb2.Task] = {}
         for reference in references:
-            first = await self._task(reference)
-            snapshot = self.store.snapshot()
-            service = snapshot.services.get(first.service_id)
-            whole = service is not None and reference in (service.spec.name, service.id)
-            tasks = snapshot.tasks.of_service(first.service_id) if whole else (first,)
-            found.update((task.id, task) for task in tasks if _runs(task))
+            found.update((task.id, task) for task in await self._tasks_named(reference) if _runs(task))
         return found.values()
+
+    async def _tasks_named(self, reference: str) -> Iterable[types_pb2.Task]:
+        seen = self._seen()
+        if reference and not seen.services.named(reference) and (services := services_of(seen, reference)):
+            return [task for service in services for task in seen.tasks.of_service(service.id)]
+        first = await self._task(reference)
+        snapshot = self.store.snapshot()
+        service = snapshot.services.get(first.service_id)
+        whole = service is not None and reference in (service.spec.name, service.id)
+        return snapshot.tasks.of_service(first.service_id) if whole else (first,)
 
     async def _look_at_all(
         self,

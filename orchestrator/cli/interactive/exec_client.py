@@ -16,6 +16,7 @@ from collections.abc import Collection, Generator, Iterator
 from queue import SimpleQueue
 from typing import Any
 
+from swarm.basics.errors import CommandNotFound
 from swarm.rpc.conversation import MAX_CONTENT, OUTPUT
 from swarm.text.escaping import visible
 from swarm.v1 import inside_pb2 as inside
@@ -63,6 +64,11 @@ class Client:
     def detached(self) -> bool:
         """Whether the command continues without this client."""
         return self._session.detached
+
+    @property
+    def is_command_missing(self) -> bool:
+        """Whether the image lacks the command. A command that ran and exited with the same code has no error."""
+        return bool(self._session.error) and self._session.exit_code == CommandNotFound.shell_code
 
     def run(self) -> int:
         """Runs until the command exits, and returns its exit code. Returns 0 if the user detached. Raises SwarmError."""

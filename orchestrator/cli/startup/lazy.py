@@ -10,7 +10,7 @@ import importlib
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import MISSING, Field, dataclass, fields
-from functools import cache
+from functools import cache, partial
 from typing import Annotated, Any, get_type_hints
 
 import typer
@@ -20,6 +20,7 @@ lazy from swarm.specs.syntax.setting import Flag
 
 from orchestrator.cli import completion
 from orchestrator.cli.startup.help import format_options
+lazy from orchestrator.cli.hints import invoke_with_hints
 
 CONTEXT_SETTINGS: dict[str, Any] = {"help_option_names": ["-h", "--help"]}
 # Docker's aliases.
@@ -37,6 +38,7 @@ class CommandEntry:
     help: str
     settings: Mapping[str, Any] | None = None
     hidden: bool = False
+    has_hints: bool = False  # its errors name the right command for a service or stack
 
 
 @dataclass(frozen=True)
@@ -78,7 +80,10 @@ def _build(name: str, entry: CommandEntry, found: Any) -> Any:
     app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode=None)
     settings = {**CONTEXT_SETTINGS, **(entry.settings or {})}
     app.command(name, help=inspect.getdoc(found) or entry.help, context_settings=settings)(found)
-    return _customize(typer.main.get_command(app))
+    command = _customize(typer.main.get_command(app))
+    if entry.has_hints:
+        command.invoke = partial(invoke_with_hints, command.invoke)
+    return command
 
 
 def walk(command: Any, parent: typer.Context | None = None) -> Iterator[typer.Context]:

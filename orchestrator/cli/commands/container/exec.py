@@ -12,6 +12,7 @@ import typer
 from swarm.basics.errors import InvalidArgument
 lazy from swarm.v1 import inside_pb2 as inside
 
+from orchestrator.cli import hints
 from orchestrator.cli.container_host import container_named, session_caller
 from orchestrator.cli.flags.commands import CommandFlags
 from orchestrator.cli.formatting import output
@@ -119,11 +120,15 @@ def _run_session(
         opening.terminal.CopyFrom(inside.TerminalSize(rows=rows, columns=columns))
     if tty and opening.stdin and not sys.stdin.isatty():
         raise InvalidArgument("standard input is not a terminal; leave out --tty (-t)")
+    target = opening.reference  # the session replaces it by an id
     client = Client(
         session_caller(session(context), opening, node), opening, keys=detach_keys.keys(keys), detached=detached
     )
     with terminal.raw(0) if tty and opening.stdin else contextlib.nullcontext():
-        return client.run()
+        exit_code = client.run()
+    if client.is_command_missing and opening.HasField("exec"):
+        hints.print_debug_hint(context, target, node)
+    return exit_code
 
 
 def _has_unread_input() -> bool:

@@ -13,6 +13,7 @@ from swarm.specs.syntax.setting import Given
 from swarm.v1 import containers_pb2 as containers
 lazy from google.protobuf.message import Message
 
+from orchestrator.cli import hints
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import (
@@ -170,6 +171,8 @@ def rm(
             if not force:
                 raise
             output.note(str(error))
+            if output.is_terminal(sys.stderr):  # scripts expect this miss, and should not wait for a hint
+                hints.print_hints(context, {reference: error})
         else:
             output.line(reference)
 
@@ -210,7 +213,7 @@ class UpdateFlags:
 
 @takes(UpdateFlags, limit_flags())
 def update(context: typer.Context, references: Containers, *, options: UpdateFlags, given: Given) -> None:
-    """Change the limits and the restart policy of containers."""
+    """Change the limits and the restart policy of containers. For services, use `service update`."""
     if not given:
         raise InvalidArgument("nothing to change; name a limit, as in --memory 512m")
     host = ContainerHost(session(context), options.node)

@@ -10,7 +10,7 @@ from swarm.basics.errors import InvalidArgument, NotFound
 from swarm.network.addresses import join_address
 from swarm.v1 import containers_pb2 as containers
 
-from orchestrator.cli import completion
+from orchestrator.cli import completion, hints
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.cli.formatting import docker_rows, output
 from orchestrator.cli.formatting.output import ListOptions
@@ -69,13 +69,15 @@ def ps(context: typer.Context, *, options: PsFlags) -> None:
     if options.all_nodes:
         parts = _of_all_nodes(client, options, in_parts=options.is_live and not (limit or compares))
     else:
-        parts = iter([_of_one_node(client, options)])
+        parts = iter([_of_one_node(context, client, options)])
+    shown: list[containers.LocalContainer] = []
 
     def items(by_node: ByNode) -> list[dict[str, Any]]:
         node_of = {each.id: node for node, found in by_node for each in found}
         by_id = {each.id: each for _, found in by_node for each in found}  # a resumed stream repeats them
         now = time.time()
         found = chosen(by_id.values(), wanted, all_=options.every, limit=limit, now=now)
+        shown.extend(found)
         return [{**listed(each, now, sizes=options.size), "Node": node_of[each.id]} for each in found]
 
     output.print_list_in_parts(
@@ -87,6 +89,9 @@ def ps(context: typer.Context, *, options: PsFlags) -> None:
         document=dict,
         fields=lambda each: docker_rows.container(each, whole=options.no_trunc),
     )
+    is_for_script = bool(wanted) or not options.is_table
+    if not shown and not is_for_script and (hint := hints.find_services_hint(context)):
+        output.note(hint)
 
 
 def _of_all_nodes(client: Session, options: PsFlags, *, in_parts: bool) -> Iterator[ByNode]:
@@ -110,9 +115,15 @@ def _of_all_nodes(client: Session, options: PsFlags, *, in_parts: bool) -> Itera
         output.note(sentence)
 
 
-def _of_one_node(client: Session, options: PsFlags) -> ByNode:
+def _of_one_node(context: typer.Context, client: Session, options: PsFlags) -> ByNode:
     request = containers.ListContainersRequest(sizes=options.size)
-    found = ContainerHost(client, options.node).containers.call(lambda stub: stub.List, request, timeout=CALL_TIMEOUT)
+    host = ContainerHost(client, options.node)
+    try:
+        found = host.containers.call(lambda stub: stub.List, request, timeout=CALL_TIMEOUT)
+    except InvalidArgument as error:  # a client outside the swarm must choose a node
+        if hint := hints.find_services_hint(context):
+            error.add_note(hint)
+        raise
     return [(options.node, found.containers)]
 
 

@@ -7,13 +7,13 @@ from collections.abc import Callable, Sequence
 from typing import Annotated
 
 import typer
-from swarm.basics.errors import InvalidArgument, PermissionDenied, SwarmError
+from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.network.addresses import join_address
 lazy from swarm.identity.authorization import authorize, is_team_member
 lazy from swarm.identity.peers import Peer
 lazy from swarm.v1 import inside_pb2 as inside
 
-from orchestrator.cli.container_host import session_caller
+from orchestrator.cli.container_host import is_stack, session_caller
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import ContainerOrTask, OnNode, new_session, session
 lazy from orchestrator.cli.interactive.exec_client import Client
@@ -57,6 +57,9 @@ def forward_ports(
     opening = inside.Opening(reference=target)
     managers = session_caller(session(context), opening, node)
     found = managers.call(lambda stub: stub.Look, inside.LookRequest(references=[opening.reference]))
+    names = {name for task in found.tasks for name in (task.task_id, task.task_name, task.task_name.partition(".")[0])}
+    if opening.reference not in names and is_stack(session(context), target):  # only `Look` takes a stack
+        raise NotFound(f'there is no service and no task "{target}"')
     if is_team_member(peer):
         _check_deploys(session(context), peer, [task.task_name for task in found.tasks])
     slots = threading.Semaphore(MAX_CONNECTIONS)

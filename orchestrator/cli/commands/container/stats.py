@@ -2,21 +2,21 @@
 
 import time
 from collections.abc import Generator, Iterable, Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import Annotated
 
 import typer
-from swarm.basics.errors import SwarmError
+from swarm.basics.errors import NotFound, SwarmError
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.cli import completion
-from orchestrator.cli.container_host import ContainerHost, check_running, container_named
+from orchestrator.cli.container_host import ContainerHost, check_running, container_named, nothing_named
 from orchestrator.cli.formatting import docker_rows, output
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.records import TemplateRecord
-from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
+from orchestrator.cli.invocation import OnNode, StackOrContainer, session
 from orchestrator.cli.progress.all_nodes import answers
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.calls import ALL_NODES_TIMEOUT
@@ -32,8 +32,8 @@ FIELDS = ("Name", "Node", "CPUPerc", "MemUsage", "MemPerc", "NetIO", "BlockIO", 
 _HEADINGS = {**dict(zip(FIELDS, COLUMNS, strict=True)), "ID": "CONTAINER ID", "Name": "NAME"}
 
 
-def top(context: typer.Context, target: ContainerOrTask, *, node: OnNode = "") -> None:
-    """Show the processes of a running container or task, or of all tasks of a service."""
+def top(context: typer.Context, target: StackOrContainer, *, node: OnNode = "") -> None:
+    """Show the processes of a running container or task, or of all tasks of a service or stack."""
     client = session(context)
     if found := container_named(client, node, target):
         check_running(found[1])
@@ -67,15 +67,15 @@ def stats(
     targets: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[CONTAINER|SERVICE|TASK]…",
+            metavar="[STACK|SERVICE|TASK|CONTAINER]…",
             help="Names or ids; default: all tasks, and this host's containers",
-            autocompletion=completion.containers_and_services,
+            autocompletion=completion.containers_services_and_stacks,
         ),
     ] = None,
     *,
     options: StatsFlags,
 ) -> None:
-    """Show the resource usage of running tasks and containers: CPU, memory, network, disk and processes."""
+    """Show the resource usage of stacks, services, tasks or containers: CPU, memory, network, disk and processes."""
     usage = UsageReader(session(context), options.node, targets or [])
     if options.format == "table" and output.is_terminal():
         before = _first_table(usage, clear=not options.no_stream)
@@ -145,7 +145,8 @@ class UsageReader:
         response = self._containers(processes)
         if self._has_tasks:
             request = inside.LookRequest(references=self._tasks, processes=processes)
-            response.MergeFrom(self._session.inside().call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT))
+            with self._naming_misses():
+                response.MergeFrom(self._look(request))
         return response
 
     def parts(self) -> Generator[inside.LookResponse]:
@@ -155,10 +156,28 @@ class UsageReader:
             yield of_host
             return
         managers, request = self._session.inside(), inside.LookRequest(references=self._tasks)
-        for part in answers(managers, lambda stub: stub.Look, lambda stub: stub.StreamLook, request, ALL_NODES_TIMEOUT):
-            part.MergeFrom(of_host)
-            of_host.Clear()
-            yield part
+        parts = answers(managers, lambda stub: stub.Look, lambda stub: stub.StreamLook, request, ALL_NODES_TIMEOUT)
+        with self._naming_misses():
+            for part in parts:
+                part.MergeFrom(of_host)
+                of_host.Clear()
+                yield part
+
+    def _look(self, request: inside.LookRequest) -> inside.LookResponse:
+        return self._session.inside().call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT)
+
+    @contextmanager
+    def _naming_misses(self) -> Iterator[None]:
+        """Replaces the managers' NotFound, which mentions neither containers nor stacks."""
+        try:
+            yield
+        except NotFound:
+            for target in self._tasks:
+                try:
+                    self._look(inside.LookRequest(references=[target]))
+                except NotFound as error:
+                    raise nothing_named(target) from error
+            raise
 
     def _containers(self, processes: bool) -> inside.LookResponse:
         if self._every:

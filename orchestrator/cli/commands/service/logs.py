@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 from swarm.basics.clock import rfc3339_fixed
-from swarm.basics.errors import Unavailable
+from swarm.basics.errors import NotFound, Unavailable
 from swarm.rules.log_lines import Line, LineSource, grep_filter
 from swarm.rules.long_lines import whole_lines
 from swarm.specs.syntax.quantities import count
@@ -17,12 +17,14 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2
 
 from orchestrator.cli import completion
-from orchestrator.cli.container_host import container_named
+from orchestrator.cli.container_host import container_named, is_stack, nothing_named
 from orchestrator.cli.flags.times import moment
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
+from orchestrator.cli.invocation import OnNode, StackOrContainer, session
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import resumed_logs
+from orchestrator.client.session import Session
+lazy from orchestrator.client.stacks.current import of_stack
 
 _COLOURS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)  # ANSI colours; each task gets the next one
 
@@ -77,7 +79,7 @@ def logs(
     options: LogFlags,
 ) -> None:
     """Show the output of a service, or of one task."""
-    show_logs(context, control.ServiceLogsRequest(reference=service), options)
+    show_logs(session(context), control.ServiceLogsRequest(reference=service), options)
 
 
 @dataclass
@@ -88,11 +90,12 @@ class TargetLogFlags(LogFlags):
 
 
 @takes(TargetLogFlags)
-def target_logs(context: typer.Context, target: ContainerOrTask, *, options: TargetLogFlags) -> None:
-    """Show the output of a container, of a service, or of one task."""
-    found = container_named(session(context), options.node, target)
+def target_logs(context: typer.Context, target: StackOrContainer, *, options: TargetLogFlags) -> None:
+    """Show the output of a stack, a service, a task or a standalone container."""
+    client = session(context)
+    found = container_named(client, options.node, target)
     if found is None:
-        show_logs(context, control.ServiceLogsRequest(reference=target), options)
+        _show_logs_in_swarm(client, target, options)
         return
     host, container = found
     wanted = _request(options)
@@ -106,6 +109,17 @@ def target_logs(context: typer.Context, target: ContainerOrTask, *, options: Tar
     caller, method = host.logs
     for line in whole_lines(resumed_logs(caller, request, method)):
         printer.show(line)
+
+
+def _show_logs_in_swarm(client: Session, target: str, options: LogFlags) -> None:
+    if is_stack(client, target):
+        subject = control.ServiceLogsRequest(filters=[of_stack(target)])
+    else:
+        subject = control.ServiceLogsRequest(reference=target)
+    try:
+        show_logs(client, subject, options)
+    except NotFound as error:
+        raise nothing_named(target) from error
 
 
 @takes(RangeFlags)
@@ -125,16 +139,16 @@ def access_logs(
 ) -> None:
     """Show the requests that the proxies got. `swarm update --proxy-access-log` turns the log on."""
     flags = LogFlags(**asdict(options), timestamps=True, no_task_ids=True)
-    show_logs(context, control.ServiceLogsRequest(reference=subject, access=True), flags)
+    show_logs(session(context), control.ServiceLogsRequest(reference=subject, access=True), flags)
 
 
-def show_logs(context: typer.Context, subject: control.ServiceLogsRequest, options: LogFlags) -> None:
+def show_logs(client: Session, subject: control.ServiceLogsRequest, options: LogFlags) -> None:
     """Prints logs. `subject` selects the services or the task."""
     request = _request(options)
     request.MergeFrom(subject)
     printer = Printer(options, colour=output.is_terminal())
     is_missing = False
-    for line in whole_lines(resumed_logs(session(context).control(), request)):
+    for line in whole_lines(resumed_logs(client.control(), request)):
         printer.show(line)
         is_missing |= line.source.missing
     if is_missing:

@@ -12,6 +12,7 @@ import typer
 import yaml
 from swarm.basics.errors import InvalidArgument, SwarmError
 
+from orchestrator.cli import completion
 from orchestrator.cli.commands.stack.age_keys import DataKeys
 from orchestrator.cli.commands.stack.mounted import read_deployed, user_files
 from orchestrator.cli.flags.text_files import list_directory, read_text_if_there
@@ -35,7 +36,9 @@ _ANY_NAME = "stack"
 _PROFILES = "if their services have profiles, choose one with --profile"
 _EMPTY = f"the files name nothing to deploy; {_PROFILES}"
 
-StackName = Annotated[str, typer.Argument(metavar="STACK", help="Name of the stack")]
+StackName = Annotated[
+    str, typer.Argument(metavar="STACK", help="Name of the stack", autocompletion=completion.names_of("stack"))
+]
 ProjectName = Annotated[
     str, typer.Argument(metavar="[STACK]", help="Name of the stack (default: `name:` in the files)", show_default=False)
 ]

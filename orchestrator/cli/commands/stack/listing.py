@@ -21,7 +21,7 @@ from orchestrator.cli.commands.stack.files import (
 )
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.output import SwarmListOptions
-from orchestrator.cli.invocation import FilterFlag, Managers, filters, reading
+from orchestrator.cli.invocation import FilterFlag, Managers, filters, reading, session
 from orchestrator.cli.objects.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.startup.lazy import takes
 from orchestrator.client.objects import list_services
@@ -88,7 +88,7 @@ def ps(context: typer.Context, name: StackName, filter_: FilterFlag = None, *, o
 def logs(context: typer.Context, name: StackName, *, options: LogFlags) -> None:
     """Show the output of all services of a stack."""
     try:
-        show_logs(context, control.ServiceLogsRequest(filters=[of_stack(name)]), options)
+        show_logs(session(context), control.ServiceLogsRequest(filters=[of_stack(name)]), options)
     except NotFound as error:
         raise NotFound(f"nothing found in stack: {name}") from error
 

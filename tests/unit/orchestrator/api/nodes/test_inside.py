@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.basics.errors import FailedPrecondition, InvalidArgument, Unavailable
+from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
+from swarm.basics.names import STACK_LABEL
 from swarm.identity.peers import Peer, Role
 from swarm.rpc import servers
 from swarm.rpc.channels import open_local
@@ -184,3 +185,42 @@ async def test_a_node_gives_only_the_usage_of_its_own_tasks(tmp_path: Path) -> N
     response = await manager.Look(inside.LookRequest(references=["t1", "t2"]), None)
     await agent.stop(0)
     assert sorted(usage.task_id for usage in response.tasks) == ["t1", "t2"]
+
+
+async def test_a_stack_means_the_running_tasks_of_its_services(tmp_path: Path) -> None:
+    class Node(NodeInsideServicer):
+        async def Look(self, request: inside.LookRequest, context: Any) -> inside.LookResponse:
+            return inside.LookResponse(tasks=[{"task_id": each} for each in request.references])
+
+    api = await Api().start()
+    changes = [Create(Team(id="team1", spec=TeamSpec(name="blog")))]
+    for name, stack in (
+        ("shop_api", "shop"),
+        ("shop_db", "shop"),
+        ("shop_job", "shop"),
+        ("blog_web", "blog"),
+        ("blog", ""),
+    ):
+        spec = types.ServiceSpec(name=name, labels={STACK_LABEL: stack} if stack else {})
+        task = types.Task(id=f"t-{name}", service_id=f"s-{name}", service_name=name, slot=1, node_id="m1")
+        task.status.state = types.TASK_STATE_COMPLETE if name == "shop_job" else types.TASK_STATE_RUNNING
+        changes += [Create(types.Service(id=f"s-{name}", spec=spec)), Create(task)]
+    await api.transactions.commit(changes)
+    agent = RpcServer()
+    add_NodeInsideServicer_to_server(Node(), agent.server)
+    agent.listen_unix(tmp_path / "agent.sock")
+    await agent.start()
+    manager: Any = InsideService(api.store, api.log, lambda _: open_local(tmp_path / "agent.sock"), None)  # type: ignore[arg-type]
+
+    async def tasks_of(name: str) -> list[str]:
+        return sorted(
+            usage.task_name for usage in (await manager.Look(inside.LookRequest(references=[name]), None)).tasks
+        )
+
+    servers._peer.set(Peer("ann", Role.ADMIN, "cluster1"))
+    assert await tasks_of("shop") == ["shop_api.1", "shop_db.1"]
+    assert await tasks_of("blog") == ["blog.1"], "the service wins"
+    servers._peer.set(with_rights(Peer("bob", Role.USER, "cluster1")))
+    with pytest.raises(NotFound):
+        await tasks_of("shop")
+    await agent.stop(0)

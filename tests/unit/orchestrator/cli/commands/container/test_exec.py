@@ -142,6 +142,18 @@ def test_the_events_say_who_was_inside(cluster: Cluster) -> None:
 def test_what_is_not_there_has_the_exit_code_of_shells(cluster: Cluster) -> None:
     done = cluster.run("exec", "web.1", "no-such-program")
     assert done.returncode == 127 and done.stderr.startswith(b"Error: ") and b"no-such-program" in done.stderr
+    assert done.stderr.splitlines()[1].startswith(b"Hint: `swarmctl") and b" debug web.1` opens a shell" in done.stderr
+
+
+def test_a_command_that_exits_like_a_missing_one_gets_no_hint(cluster: Cluster) -> None:
+    done = cluster.run("exec", "web", "sh", "-c", "exit 127")
+    assert (done.returncode, done.stderr) == (127, b"")
+
+
+@pytest.mark.parametrize("words", [("top", "nowhere"), ("stats", "--no-stream", "nowhere")])
+def test_a_miss_names_each_kind_that_the_command_takes(cluster: Cluster, words: tuple[str, ...]) -> None:
+    done = cluster.run(*words)
+    assert done.returncode == 3 and b'no container, service, task or stack "nowhere"' in done.stderr
 
 
 @pytest.mark.slow
