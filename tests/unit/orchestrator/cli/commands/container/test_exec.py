@@ -106,7 +106,7 @@ class Cluster:
 
     def emitted(self) -> list[types_pb2.Event]:
         """All events."""
-        return [types_pb2.Event.FromString(data) for data in self.events.after(0)]
+        return [types_pb2.Event.FromString(data) for data in self.events.serialized_after(0)]
 
     def close(self) -> None:
         self.wait(self._stop())
