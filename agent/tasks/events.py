@@ -137,6 +137,8 @@ class BecameReady:
 
 @dataclass(frozen=True)
 class NotReady:
+    """The task cannot take requests. During a start that is normal, so `reason` then says what the task waits for."""
+
     reason: str
     error: str = ""  # set if its start timeout is over
 

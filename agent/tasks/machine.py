@@ -18,7 +18,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from swarm.network.listeners import NOT_READY, STARTED_ALTHOUGH
+from swarm.network.listeners import STARTED_ALTHOUGH
 from swarm.v1 import types_pb2 as types
 
 from agent.runtime.interface import ContainerPhase
@@ -214,7 +214,7 @@ class TaskMachine:
             self.phase = Phase.PROBING
             probing = Report(
                 max(self.state, types.TASK_STATE_STARTING),
-                "waiting for the health check" if self._has_health else NOT_READY,
+                "waiting for the health check" if self._has_health else "starting",
                 health=types.HEALTH_STATE_STARTING,
                 pid=event.pid,
                 cause=types.TASK_CAUSE_UNSPECIFIED if self._has_health else types.TASK_CAUSE_JUST_STARTED,
@@ -248,7 +248,7 @@ class TaskMachine:
     def _on_not_ready(self, event: NotReady) -> list[Command]:
         is_running = self.phase is Phase.RUNNING
         health = types.HEALTH_STATE_UNHEALTHY if is_running else types.HEALTH_STATE_STARTING
-        message = f"{NOT_READY}: {event.reason}"
+        message = f"not ready: {event.reason}" if is_running else event.reason
         return [Report(self.state, message, event.error, health, urgent=is_running, cause=types.TASK_CAUSE_NOT_READY)]
 
     def _on_never_ready(self, event: NeverReady) -> list[Command]:

@@ -31,10 +31,10 @@ def sidecar_problem(task: types.Task, sidecars: Iterable[Reported]) -> str:
     newest = {each.revision_id: (each, status) for each, status in sorted(sidecars, key=_created_index)}
     for revision_id in task.sidecars:
         if revision_id not in newest:
-            return "a sidecar has not reached this node yet"
+            return "waiting for a sidecar to reach this node"
         sidecar, status = newest[revision_id]
         if status.state != types.TASK_STATE_RUNNING or status.health == types.HEALTH_STATE_UNHEALTHY:
-            return f"sidecar {sidecar.service_name}: {status.error or status.message or 'preparing'}"
+            return f"waiting for sidecar {sidecar.service_name}: {status.error or status.message or 'preparing'}"
     return ""
 
 

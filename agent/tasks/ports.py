@@ -32,6 +32,20 @@ def _should_check_ports(task: types.Task, spec: types.ServiceSpec) -> bool:
 
 
 @dataclass(frozen=True)
+class ClosedPort:
+    """A port that a task has not opened. `elsewhere` says where the task listens instead, if anywhere."""
+
+    port: int
+    elsewhere: str
+
+    def describe_problem(self) -> str:
+        return f"port {self.port} is closed{self.elsewhere}"
+
+    def describe_wait(self) -> str:
+        return f"waiting for port {self.port} to open{self.elsewhere}"
+
+
+@dataclass(frozen=True)
 class AwaitedPorts:
     """The ports that a new task must open. The object is false if the task need not open any."""
 
@@ -65,12 +79,12 @@ class AwaitedPorts:
     def _closed_ports(self, ports: Iterable[int], listeners: Sequence[types.Listener]) -> list[int]:
         return sorted(port for port in ports if not accepts(listeners, port, self.address))
 
-    def problem(self, listeners: Sequence[types.Listener]) -> str:
-        """Names an awaited port that is closed. Empty if all are open."""
+    def find_closed_port(self, listeners: Sequence[types.Listener]) -> ClosedPort | None:
+        """The lowest awaited port that is closed. None if all are open, or if all the `earlier` ones are."""
         closed = self._closed_ports(self.ports, listeners)
         if not closed or (self.earlier and not self._closed_ports(self.earlier, listeners)):
-            return ""
-        return f"port {closed[0]} is closed" + (f" (it listens {where_listening(listeners)})" if listeners else "")
+            return None
+        return ClosedPort(closed[0], f" (it listens {where_listening(listeners)})" if listeners else "")
 
     def may_run_despite_closed_port(
         self, listeners: Sequence[types.Listener], unchanged_for: float, *, is_late: bool

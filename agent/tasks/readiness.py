@@ -85,14 +85,15 @@ class Readiness:
         In a first deployment, the report also says that ports are still opening, until they are open or the start
         timeout is over."""
         while (awaited := self.awaited_at_first()) and (listeners := await self.listeners()) is not None:
-            of_route = routed.problem(listeners) if (routed := self.awaited()).is_routed else ""
-            problem, age = of_route or awaited.problem(listeners), self.backends.clock.monotonic() - began
-            if not problem or age >= self.timeout:
-                ready = replace(ready, remark=problem, is_route_closed=bool(of_route))
+            of_route = routed.find_closed_port(listeners) if (routed := self.awaited()).is_routed else None
+            closed, age = of_route or awaited.find_closed_port(listeners), self.backends.clock.monotonic() - began
+            if closed is None or age >= self.timeout:
+                ready = replace(
+                    ready, remark=closed.describe_problem() if closed else "", is_route_closed=bool(of_route)
+                )
                 break
-            self._post_if_changed(
-                replace(ready, remark=self._waiting_message(problem) if age >= MAX_POLL else "", is_opening=True)
-            )
+            remark = self._with_timeout(closed.describe_wait()) if age >= MAX_POLL else ""
+            self._post_if_changed(replace(ready, remark=remark, is_opening=True))
             await self._pause(age)
         self._post_if_changed(ready)
 
@@ -105,20 +106,20 @@ class Readiness:
             now = self.backends.clock.monotonic()
             if listeners != known:
                 known, changed_at = listeners, now
-            problem, is_over = awaited.problem(listeners), self._is_late(began)
-            if problem and self.may_convert and not listeners:
-                self._post_if_changed(
-                    events.NotReady(f"{problem}; it may be converting its data, so it has no start timeout")
-                )
+            closed, is_over = awaited.find_closed_port(listeners), self._is_late(began)
+            if closed is None:
+                return "", True
+            if self.may_convert and not listeners:
+                self._post_if_changed(events.NotReady(f"{closed.describe_wait()}; a database has no start timeout"))
                 await self._pause(now - changed_at)
                 began = now
                 continue
-            if not problem or awaited.may_run_despite_closed_port(listeners, now - changed_at, is_late=is_over):
-                return problem if awaited.is_routed else "", True
-            if is_over and self._report_timeout(problem):
+            if awaited.may_run_despite_closed_port(listeners, now - changed_at, is_late=is_over):
+                return closed.describe_problem() if awaited.is_routed else "", True
+            if is_over and self._report_timeout(closed.describe_problem()):
                 break
             if not is_over and now - began >= MAX_POLL:  # a quick start needs no explanation
-                self._post_if_changed(events.NotReady(self._waiting_message(problem)))
+                self._post_if_changed(events.NotReady(self._with_timeout(closed.describe_wait())))
             await self._pause(now - began)
         return "", not awaited
 
@@ -135,7 +136,7 @@ class Readiness:
         Only a task with a deadline has route checks."""
         while problem := await self.route_problem():
             if not self._is_late(began):
-                self._post_if_changed(events.NotReady(self._waiting_message(problem)))
+                self._post_if_changed(events.NotReady(self._with_timeout(f"waiting for its domain to work: {problem}")))
             elif self._report_timeout(problem):
                 return False
             await self.backends.sleep(ROUTE_POLL)
@@ -144,7 +145,9 @@ class Readiness:
     async def _wait_for_check(self, monitor: HealthMonitor, began: float) -> bool:
         while not (result := await monitor.next_probe()).healthy:
             if not (self.timeout and self._is_late(began)):
-                self._post_if_changed(events.NotReady(result.summary))
+                self._post_if_changed(
+                    events.NotReady(f"waiting for its readiness check to pass (last try: {result.summary})")
+                )
             elif self._report_timeout(result.summary, may_stop=self.has_deadline):
                 return False
         return True
@@ -169,8 +172,8 @@ class Readiness:
                     events.BecameReady(is_checked=True) if result.healthy else events.NotReady(result.summary)
                 )
 
-    def _waiting_message(self, problem: str) -> str:
-        return f"{problem}; waiting up to {self.timeout:g} s{self._write_timeout_suffix}"
+    def _with_timeout(self, wait: str) -> str:
+        return f"{wait}; it may take up to {self.timeout:g} s{self._write_timeout_suffix}"
 
     def _timeout_message(self, problem: str) -> str:
         return f"not ready after {self.timeout:g} s{self._write_timeout_suffix} (--start-timeout, x-start-timeout): {problem}"

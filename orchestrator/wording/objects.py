@@ -11,6 +11,8 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.wording import words
 
+_NORMAL_WAITS = (types.TASK_CAUSE_OPENING_PORTS, types.TASK_CAUSE_AWAITS_CONNECTIONS)  # of tasks that run
+
 
 def manager_statuses(response: control.ListNodesResponse) -> dict[str, str]:
     """By node id: Leader, Reachable or Unreachable."""
@@ -82,6 +84,15 @@ def problem_of(task: types.Task) -> str:
         return status.message  # the allocator sets a message only if something is missing
     if cause_of(status) in (types.TASK_CAUSE_NO_SUITABLE_NODE, types.TASK_CAUSE_AWAITS_DATA):
         return status.message
-    if status.state == types.TASK_STATE_RUNNING:  # settings that its host could not apply
-        return status.message.removeprefix("running").removeprefix("; ")
+    if status.state == types.TASK_STATE_RUNNING and cause_of(status) not in _NORMAL_WAITS:
+        return _remark_of(status)  # a failing check, or settings that its host could not apply
     return ""
+
+
+def wait_of(task: types.Task, names: control.TaskNames) -> str:
+    """What a task waits for while it starts or stops, which is no error. Empty if it does not wait."""
+    return names.held_up or (_remark_of(task.status) if cause_of(task.status) in _NORMAL_WAITS else "")
+
+
+def _remark_of(status: types.TaskStatus) -> str:
+    return status.message.removeprefix("running").removeprefix("; ")

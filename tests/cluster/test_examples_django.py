@@ -89,7 +89,7 @@ def test_a_release_works_or_changes_nothing(tmp_path: Path) -> None:
 
         with load(shop.site, clients=[customer] * 2) as requests:
             shop.release("good", GOOD)
-            assert "port 8000 is closed" in shop.release("slow", SLOW)
+            assert "waiting for port 8000" in shop.release("slow", SLOW)
             shop.release("crashes", CRASHES, fails_with="missing_module")
             shop.release("deaf", NEVER_LISTENS, fails_with="not ready after 60 s")
             shop.release("unmigrated", BAD_MIGRATION, fails_with="missing_table")

@@ -63,7 +63,7 @@ def test_only_an_idle_connection_of_another_container_does_not_delay_the_signal(
                 wait_stopped(lab, "pooled")
                 time.sleep(max(0, idle_at - time.monotonic()) + 3)  # so the others had time to count as idle
                 for name in SERVICES.keys() - {"pooled"}:
-                    assert SHOWN in lab.swarmctl("service", "ps", "--no-trunc", name), name
+                    assert SHOWN in lab.swarmctl("service", "ps", "--no-trunc", "--format={{.Error}}", name), name
         for task in (slow, streaming):
             lab.inside(task.id, "touch", "/go")
         eventually(lambda: "done" in lab.swarmctl("service", "logs", "client"))

@@ -1,6 +1,7 @@
 """The table of tasks in `service ps` and `node ps`. The tasks that a slot's current task replaced are indented below it."""
 
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
@@ -10,6 +11,7 @@ from typing import Annotated, Any
 import typer
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import NotFound
+from swarm.basics.names import some_of
 from swarm.rules.desired_states import desired_state
 from swarm.specs.networking import ports
 from swarm.v1 import control_pb2 as control
@@ -22,7 +24,7 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import Managers
 from orchestrator.client.calls import read_ahead, task_pages
 from orchestrator.wording import words
-from orchestrator.wording.objects import problem_of
+from orchestrator.wording.objects import problem_of, wait_of
 
 COLUMNS = ("ID", "NAME", "IMAGE", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR", "PORTS")
 MAX_ERROR = 240  # characters of an error in a table; --no-trunc shows the whole error
@@ -57,16 +59,40 @@ def print_tasks(managers: Managers, wanted: Sequence[control.Filter], options: T
             found.append((task, names))
             if not options.quiet and _rank(task) != _GONE:
                 rows[task.id] = task_row(TaskLine(task, names, history=False), options.no_trunc, now)
-    spec_of = _specs(managers, options)
+    spec_of, lines = _specs(managers, options), in_order(found)
     output.print_list(
         options,
         COLUMNS,
-        in_order(found),
+        lines,
         row=lambda line: rows.get(line.task.id) or task_row(line, options.no_trunc, now),
         identity=lambda line: words.short_id(line.task.id, options.no_trunc),
         document=_document,
         fields=lambda line: _fields(line, spec_of(line), options),
     )
+    if options.format == "table" and not options.quiet:
+        _note_waits(lines)
+
+
+def _note_waits(lines: Iterable[TaskLine]) -> None:
+    """Says below the table what tasks wait for. In the column ERROR, a normal start would look like a failure."""
+    waiting: dict[str, list[str]] = defaultdict(list)
+    for line in lines:
+        if (wait := wait_of(line.task, line.names)) and not _error_of(line):
+            waiting[wait].append(" on ".join(filter(None, (_name_of(line), line.names.node))))
+    for wait, tasks in waiting.items():
+        output.long_note(f"{some_of(tasks)}: {wait}")
+
+
+def _error_of(line: TaskLine) -> str:
+    """What is wrong with the task or its node. For a task that restarts, that is the error of the task before it."""
+    task, names = line.task, line.names
+    return problem_of(task) or names.node_problem or (names.held_up if task.consecutive_failures else "")
+
+
+def _name_of(line: TaskLine) -> str:
+    task = line.task
+    name = line.names.task or f"{task.service_name}.{task.slot or task.node_id}"
+    return f"{name} (canary)" if task.canary else name
 
 
 def _specs(managers: Managers, options: TaskListOptions) -> Callable[[TaskLine], types.ServiceSpec]:
@@ -141,9 +167,7 @@ def _age(task: types.Task) -> tuple[int, float]:
 def task_row(line: TaskLine, whole: bool, now: float) -> list[str | Cell]:
     """One row of the table."""
     task, names, status = line.task, line.names, line.task.status
-    name = names.task or f"{task.service_name}.{task.slot or task.node_id}"
-    if task.canary:
-        name += " (canary)"
+    name, error = _name_of(line), words.shorten(_error_of(line), MAX_ERROR, whole)
     state = words.enum_word(types.TaskState.DESCRIPTOR, status.state)
     age = f" {words.ago(output.since(status.at, now))}" if status.HasField("at") else ""
     only_notice = status.state == types.TASK_STATE_RUNNING and not status.error and not names.node_problem
@@ -155,7 +179,7 @@ def task_row(line: TaskLine, whole: bool, now: float) -> list[str | Cell]:
         names.node or words.short_id(task.node_id, whole),
         _desired(task).capitalize(),
         Cell(f"{state.capitalize()}{age}{_health(task)}", _style(line)),
-        Cell(words.shorten(problem_of(task) or names.node_problem or names.held_up, MAX_ERROR, whole), colour),
+        Cell(error, colour, value=error or words.shorten(wait_of(task, names), MAX_ERROR, whole)),
         ports.describe(task.host_ports) if task.host_ports and _has_ports(task) else "",
     ]
 

@@ -32,7 +32,7 @@ from orchestrator.console.paths import event_path, log_path, settings_path, stac
 from orchestrator.console.reading import NamedTask, ServiceDetails, without_past_runs
 from orchestrator.console.traffic import route_rows, routes_line, traffic_of
 from orchestrator.wording import words
-from orchestrator.wording.objects import problem_of
+from orchestrator.wording.objects import problem_of, wait_of
 from orchestrator.wording.routes import response_figures
 from orchestrator.wording.spec_diff import differences, replaced_by, task_spec
 
@@ -186,7 +186,7 @@ def task_row(each: NamedTask, details: ServiceDetails) -> Markup:
     task, names = each
     used = details.usage.of([each])
     seen = badge_of(task, names.node_problem, has_leader=details.has_leader)
-    problem = problem_of(task) or names.node_problem or names.held_up
+    problem = problem_of(task) or names.node_problem or wait_of(task, names)
     terminal = tag("a", "terminal", href=terminal_path(task.id), aria_label=f"terminal of {names.task}")
     since = f", {age(task.status.at, details.now)}" if task.status.HasField("at") and seen != UNKNOWN else ""
     return tag(

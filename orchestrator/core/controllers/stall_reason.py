@@ -15,6 +15,7 @@ from swarm.v1.types_pb2 import (
     HEALTH_STATE_UNHEALTHY,
     TASK_CAUSE_JUST_STARTED,
     TASK_CAUSE_NOT_READY,
+    TASK_CAUSE_OPENING_PORTS,
     TASK_CAUSE_PREPARED,
     TASK_LEASE_REVOKED,
     TASK_STATE_ASSIGNED,
@@ -94,7 +95,7 @@ def why_slot_has_two_tasks(snapshot: Snapshot, service: Service, tasks: Sequence
     if old is None or new is None or new.desired_state != TASK_STATE_RUNNING or new.status.state != TASK_STATE_RUNNING:
         return ""
     period = WATCH_PERIOD if watched_until(snapshot, service, now) else seconds_before_replacing(service)
-    return f"runs; the old task stops when it has run for {period:g} s" if period else ""
+    return f"runs, and replaces the old task after {period:g} s" if period else ""
 
 
 def _why_not_running(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) -> str:
@@ -103,8 +104,8 @@ def _why_not_running(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: 
         return ""
     if status.error or is_ended(task):
         return status.error
-    if state <= TASK_STATE_PENDING or cause_of(status) == TASK_CAUSE_NOT_READY:
-        return status.message
+    if state <= TASK_STATE_PENDING or _is_unready_and_worth_reporting(task, now):
+        return status.message.removeprefix("running; ")
     if state == TASK_STATE_RUNNING and (not task.consecutive_failures or _is_current_step_slow(task, now)):
         return ""
     is_held = task.desired_state == state == TASK_STATE_READY and any(
@@ -115,6 +116,12 @@ def _why_not_running(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: 
     return _describe_lease_wait(snapshot, task) or (
         _describe_slow_step(snapshot, task, slot, now) if _is_current_step_slow(task, now) else ""
     )
+
+
+def _is_unready_and_worth_reporting(task: Task, now: float) -> bool:
+    """Whether a task has stopped being ready, or has waited for a port or a check for longer than a quick start takes."""
+    is_unready = cause_of(task.status) in (TASK_CAUSE_NOT_READY, TASK_CAUSE_OPENING_PORTS)
+    return is_unready and (task.status.health == HEALTH_STATE_UNHEALTHY or _is_current_step_slow(task, now))
 
 
 def _describe_lease_wait(snapshot: Snapshot, ready: Task) -> str:
@@ -147,7 +154,7 @@ def _describe_slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task], no
     if status.health == HEALTH_STATE_UNHEALTHY:
         return "it has failed, and is being stopped"
     if status.health == HEALTH_STATE_STARTING and cause_of(status) != TASK_CAUSE_JUST_STARTED:
-        return "its health check has not succeeded yet"
+        return "waiting for its health check to pass"
     return f"still {status.message or 'preparing'}"
 
 

@@ -7,8 +7,7 @@ from swarm.network.addresses import join_address
 from swarm.v1.types_pb2 import Listener, Task
 
 ANY_ADDRESS = ("0.0.0.0", "::")
-NOT_READY = "not ready"  # begins the status message of a task that lacks a port or fails its readiness check
-STARTED_ALTHOUGH = "; when it started: "  # in that of a running task, before the problem with the port of its route
+STARTED_ALTHOUGH = "; when it started: "  # in a running task's message, before the problem with the port of its route
 
 
 def is_loopback(listener: Listener) -> bool:

@@ -60,7 +60,7 @@ class Pod:
         await self.shows("main", lambda it: it.state == RUNNING and it.health != types.HEALTH_STATE_UNHEALTHY)
 
     async def waits_for_sidecar(self) -> None:
-        await self.shows("main", lambda it: re.fullmatch("not ready: sidecar proxy: .*no database", it.message))
+        await self.shows("main", lambda it: re.search("waiting for sidecar proxy: .*no database", it.message))
 
 
 @pytest.fixture

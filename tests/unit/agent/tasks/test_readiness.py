@@ -104,6 +104,26 @@ async def test_a_task_runs_when_its_ports_are_open(
         assert state == FAILED or not status.health
 
 
+@pytest.mark.parametrize(
+    ("expected", "settings", "message"),
+    [
+        ({"ports": [80]}, {}, "waiting for port 80 to open; it may take up to 60 s"),
+        ({"is_first": True}, {}, "running; waiting for port 80 to open; it may take up to 60 s"),
+        ({}, CHECKED, "waiting for its readiness check to pass (last try: no database)"),
+    ],
+)
+async def test_a_starting_task_says_what_it_waits_for(
+    tmp_path: Path, expected: dict, settings: dict, message: str
+) -> None:
+    async with Program(tmp_path, "", 0, expected, **settings) as program:
+        program.code = 1
+        program.service.ports.add(target_port=80)
+        await program.start_agent()
+        await until(lambda: any(status.message == message for _, status in program.host.sink.reported))
+        first = next(status for _, status in program.host.sink.reported if status.message == message)
+        assert not first.error and first.health != types.HEALTH_STATE_UNHEALTHY
+
+
 async def test_a_start_timeout_of_zero_awaits_no_port(tmp_path: Path) -> None:
     async with Program(tmp_path, "", 80, {"has_deadline": True}, start_timeout={}) as program:
         await program.start_agent()

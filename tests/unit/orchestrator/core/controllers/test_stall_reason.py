@@ -44,7 +44,7 @@ def found(*objects: Any, **fields: Any) -> str:
         (saying(task(2, PREPARING, age=1), "preparing image a"), ""),
         (saying(task(2, PREPARING, age=9), "preparing image a"), "web.2: still preparing image a"),
         (saying(task(2, PREPARING, age=1), "preparing image a", "the registry is away"), "web.2: the registry is away"),
-        (task(2, STARTING, health=types.HEALTH_STATE_STARTING, age=9), "web.2: its health check has not succeeded yet"),
+        (task(2, STARTING, health=types.HEALTH_STATE_STARTING, age=9), "web.2: waiting for its health check to pass"),
         (task(2, FAILED), "web.2: exit code 3"),
         (task(2, FAILED, desired=SHUTDOWN), ""),
     ],
@@ -60,6 +60,23 @@ def test_a_crash_loop_is_reported_in_all_its_phases(state: int, age: float, reas
     before = task(2, FAILED, desired=SHUTDOWN, id_="a")
     again = task(2, state, id_="b", failures=3, age=age)
     assert found(task(1), before, again).removeprefix("web.2: ") == reason
+
+
+@pytest.mark.parametrize(
+    ("state", "cause", "prefix"),
+    [(STARTING, types.TASK_CAUSE_NOT_READY, ""), (RUNNING, types.TASK_CAUSE_OPENING_PORTS, "running; ")],
+)
+@pytest.mark.parametrize(("age", "reason"), [(2, ""), (9, "web.2: waiting for port 80 to open")])
+def test_only_a_slow_start_says_what_it_waits_for(state: int, cause: int, prefix: str, age: float, reason: str) -> None:
+    starting = saying(task(2, state, age=age), f"{prefix}waiting for port 80 to open")
+    starting.status.cause = cause
+    assert found(task(1), starting) == reason
+
+
+def test_a_task_that_stops_being_ready_is_reported_at_once() -> None:
+    failing = saying(task(2, health=types.HEALTH_STATE_UNHEALTHY, age=0), "not ready: no database")
+    failing.status.cause = types.TASK_CAUSE_NOT_READY
+    assert found(task(1), failing) == "web.2: not ready: no database"
 
 
 def test_a_prepared_task_names_what_it_waits_for() -> None:
@@ -84,8 +101,8 @@ def test_what_should_not_proceed_has_no_obstacle() -> None:
 
 def test_the_progress_and_the_list_of_tasks_say_it() -> None:
     slow = task(2, STARTING, health=types.HEALTH_STATE_STARTING, age=9)
-    assert measured(service(), task(1), slow).message == "web.2: its health check has not succeeded yet"
-    assert task_stall_reason(snapshot(service(), slow), slow, NOW) == "its health check has not succeeded yet"
+    assert measured(service(), task(1), slow).message == "web.2: waiting for its health check to pass"
+    assert task_stall_reason(snapshot(service(), slow), slow, NOW) == "waiting for its health check to pass"
 
 
 def test_a_rollback_that_hurries_announces_no_monitor_period() -> None:
@@ -98,7 +115,7 @@ def test_a_rollback_that_hurries_announces_no_monitor_period() -> None:
 
 def test_a_slot_with_two_tasks_says_what_the_old_one_stays_for() -> None:
     old, new = task(1, id_="a", revision="r1"), task(1, id_="b", age=2)
-    assert measured(service(1), old, new).message == "web.1 runs; the old task stops when it has run for 5 s"
+    assert measured(service(1), old, new).message == "web.1 runs, and replaces the old task after 5 s"
     prepared = task(1, types.TASK_STATE_PREPARING, id_="b", desired=READY, age=0)
     prepared.stop_first_reason = "n1 uses the host port already"
     state = snapshot(service(1), old, prepared)

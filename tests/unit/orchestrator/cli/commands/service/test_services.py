@@ -386,6 +386,36 @@ def test_ps_shows_history_below_the_newest(script: Script, swarmctl: Run) -> Non
     assert script.only("ListTasks").filters[0] == control.Filter(key="service", value=ID)
 
 
+@pytest.mark.parametrize(
+    ("state", "cause", "message", "held_up"),
+    [
+        (types.TASK_STATE_STARTING, types.TASK_CAUSE_NOT_READY, "it waits", "it waits"),
+        (types.TASK_STATE_RUNNING, types.TASK_CAUSE_OPENING_PORTS, "running; it waits", ""),
+        (types.TASK_STATE_RUNNING, types.TASK_CAUSE_AWAITS_CONNECTIONS, "running; it waits", ""),
+    ],
+)
+def test_ps_shows_a_normal_wait_below_the_table_and_not_as_an_error(
+    script: Script, swarmctl: Run, *, state: int, cause: types.TaskCause.ValueType, message: str, held_up: str
+) -> None:
+    tasks = [task(1, state), task(2, state)]
+    for each in tasks:
+        each.status.cause, each.status.message = cause, message
+    names = [control.TaskNames(task=f"web.{slot}", node="m1", held_up=held_up) for slot in (1, 2)]
+    script.answers["GetService"] = control.GetServiceResponse(summary=summary())
+    script.answers["ListTasks"] = control.ListTasksResponse(tasks=tasks, names=names)
+    shown = swarmctl("service", "ps", "web")
+    assert "it waits" not in shown.out and shown.err == "web.1 on m1, web.2 on m1: it waits\n"
+    assert swarmctl("service", "ps", "--format", "{{.Error}}", "web").lines == ["it waits"] * 2
+
+
+def test_ps_shows_the_last_error_of_a_task_that_restarts(script: Script, swarmctl: Run) -> None:
+    again, names = task(1, types.TASK_STATE_READY, consecutive_failures=2), control.TaskNames(held_up="exit code 3")
+    script.answers["GetService"] = control.GetServiceResponse(summary=summary())
+    script.answers["ListTasks"] = control.ListTasksResponse(tasks=[again], names=[names])
+    shown = swarmctl("service", "ps", "web")
+    assert "exit code 3" in shown.out and not shown.err
+
+
 def test_ps_counts_an_exited_task_as_shut_down_like_docker(script: Script, swarmctl: Run) -> None:
     failed = task(2, types.TASK_STATE_FAILED)
     assert failed.desired_state == types.TASK_STATE_RUNNING
