@@ -33,6 +33,9 @@ from orchestrator.stacks.plan import merged
 lazy from orchestrator.client.caller import Caller
 
 REPUBLISH_AFTER = 20.0  # seconds; the swarm forgets an unused image a minute after another build took its name
+_HOW_TO_PROMOTE = (
+    "To deploy an image that you have tested in another stack, set the service's `image:` to that image's name."
+)
 
 
 class Built(NamedTuple):
@@ -130,9 +133,9 @@ def require_built(
     request = control.CheckImagesRequest(images=sorted(needed), only_in_swarm=True)
     found = managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT).found
     if missing := sorted(needed - {each.reference for each in found}):
-        advice = "leave out --no-build to build it, or set `image:` to a name from `swarmctl image ls --swarm`"
-        lines = (f'image "{image}" is not in the swarm; {advice}' for image in missing)
-        raise NotFound("\n".join([*lines, NOTHING_DEPLOYED]))
+        lines = (f'image "{image}" is not in the swarm; leave out --no-build to build it' for image in missing)
+        names = "`swarmctl image ls --swarm` lists the names."
+        raise NotFound("\n".join([*lines, f"{_HOW_TO_PROMOTE} {names}", NOTHING_DEPLOYED]))
 
 
 def _is_in_library(image: str, cluster: types.Cluster) -> bool:
@@ -165,8 +168,9 @@ def check_images(
         for image in sorted(unresolved & skipped)
     }
     if response.missing:
-        missing = (next((unbuilt[each] for each in unbuilt if f'"{each}"' in text), text) for text in response.missing)
-        raise NotFound("\n".join([*missing, NOTHING_DEPLOYED]))
+        missing = [next((unbuilt[each] for each in unbuilt if f'"{each}"' in text), text) for text in response.missing]
+        hint = [_HOW_TO_PROMOTE] if set(missing) & set(unbuilt.values()) else []
+        raise NotFound("\n".join([*missing, *hint, NOTHING_DEPLOYED]))
     for image, advice in unbuilt.items():  # no registry answered, so nodes may still get it
         if not parse_image_reference(image).registry and takes_images(cluster_of(managers)):
             output.note(f"Warning: {advice}")

@@ -433,7 +433,8 @@ def test_no_build_takes_nothing_from_docker_hubs_library(
     swarm: Swarm, tmp_path: Path, capsys: pytest.CaptureFixture[str], service: str, resolve: str
 ) -> None:
     assert deploy_without_build(swarm, tmp_path, service, "--resolve-image", resolve) == NotFound.exit_code
-    assert "is not in the swarm; leave out --no-build" in capsys.readouterr().err
+    said = capsys.readouterr().err
+    assert "is not in the swarm; leave out --no-build" in said and "tested in another stack" in said
     snapshot = swarm.api.snapshot
     assert not swarm.api.asked and not snapshot.services and not snapshot.networks.by_name("shop_default")
 

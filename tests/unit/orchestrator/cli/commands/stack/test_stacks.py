@@ -556,6 +556,7 @@ def test_an_image_that_was_never_built_needs_a_build(
     deploy = ("stack", "deploy", "--detach", "-c", str(compose), "s")
     done = swarmctl(*deploy, "--no-build")
     assert bool(done.code) == bool(missing) and "leave out --no-build" in done.err
+    assert ("tested in another stack" in done.err) == bool(missing)
     assert "worker" not in done.err and "NOT_SET" not in done.err
     done = swarmctl(*deploy)
     assert done.code == 2 and "NOT_SET is not set" in done.err and "with the key `dockerfile:`" in done.err
