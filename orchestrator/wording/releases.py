@@ -50,8 +50,8 @@ def planned_steps(dry_run: stacks.Release) -> list[str]:
 
 
 def changes_of(release: stacks.Release) -> str:
-    adopted = "adopted" if release.source == stacks.RELEASE_SOURCE_ADOPTED else ""
-    cause = f"back to {release.restores}" if release.restores else adopted
+    manual = "manual changes" if release.source == stacks.RELEASE_SOURCE_ADOPTED else ""
+    cause = f"back to {release.restores}" if release.restores else manual
     kept = [name.removeprefix(f"{release.stack}_") for name in release.kept]
     if kept:
         cause += f", except {', '.join(kept)}"

@@ -117,7 +117,7 @@ def enable(context: typer.Context, *, options: EnableFlags) -> None:
         _write_secret(context, TOKEN, access.token.encode())
         _write_secret(context, CERTIFICATE, access.certificate_pem)
         flags = DeployFlags(detach=options.detach, quiet=options.quiet, wait_timeout=options.wait_timeout)
-        deploy_stack(context, stack, flags)
+        deploy_stack(context, stack, flags, is_generated=True)
     except Exception:
         with suppress(SwarmError):  # the first error matters
             if not list_services(managers, [of_stack(MONITORING_STACK)]):

@@ -135,7 +135,8 @@ def must_stop_first(sidecar: types.Service) -> bool:
 
 
 def _exclusive_uses(task: types.TaskSpec) -> Iterator[str]:
-    yield from (f"writes to {mount.source}" for mount in shared_mounts(task.container.mounts))
+    for mount in shared_mounts(task.container.mounts):
+        yield f"writes to {'volume ' if mount.type == types.MOUNT_TYPE_VOLUME else ''}{mount.source}"
     kinds_of_resources = (each.kind for each in (*task.reservations.generic, *task.reservations.shared))
     if task.container.devices or any(map(device_kind, kinds_of_resources)):
         yield "uses a device"

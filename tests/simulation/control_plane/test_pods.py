@@ -206,7 +206,7 @@ def test_a_change_of_a_sidecar_announces_the_downtime_of_its_pod() -> None:
         made.services[1].task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="data", target="/data")
         return made
 
-    warning = "service shop_web will be down for a moment: its sidecar shop_proxy writes to data."
+    warning = "service shop_web will be down for a moment: its sidecar shop_proxy writes to volume data."
     assert warning in release(deployed(stack("A")), stack("B")).warnings
 
 

@@ -123,7 +123,7 @@ def test_a_server_starts_first_and_rolls_back(web: dict, other: dict) -> None:
         ({}, {"env": ["SCRAPE=web:9808"]}, 9808, ""),
         ({}, {"env": ["ROLE=web", "API=http://webshop"]}, 80, "order: start-first"),
         ({}, NGINX, 6379, "port 6379 is that of a database."),
-        ({**DOMAIN, "mount": ["source=media,target=/media"]}, {}, 80, "it writes to media"),
+        ({**DOMAIN, "mount": ["source=media,target=/media"]}, {}, 80, "it writes to volume media"),
         ({"publish": ["published=81,target=80,mode=host"]}, {}, 80, "mode: ingress"),
         ({**DOMAIN, "update-order": "stop-first"}, {}, 80, ""),
         ({"label": []}, {}, 0, ""),

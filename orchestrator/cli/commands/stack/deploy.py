@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 from swarm.basics.errors import AlreadyExists, FailedPrecondition
-from swarm.basics.names import CLONE_LABEL, DATABASE_LABEL, MONITORING_STACK
+from swarm.basics.names import CLONE_LABEL, DATABASE_LABEL
 from swarm.specs.storage.writers import has_writable_mount
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
@@ -58,8 +58,8 @@ from orchestrator.stacks.plan import StackPlan, plan
 from orchestrator.stacks.replicas import keep_replicas
 
 _ABOUT_ROLES = (
-    "Only a database always stops first, and may take any time to start. "
-    f"To say whether a service is one, give it the label {DATABASE_LABEL}=true or false."
+    "Databases get more careful updates, with a snapshot of their volumes. "
+    f"The label {DATABASE_LABEL}=true or false says whether a service is one."
 )
 
 
@@ -120,8 +120,11 @@ def deploy_stack(
     result: DeploymentResult | None = None,
     *,
     needs_registry: bool = False,
+    is_generated: bool = False,
 ) -> None:
-    """Deploys a stack whose files have been read. `needs_registry` is as in `DeployStackRequest`."""
+    """Deploys a stack whose files have been read. `needs_registry` is as in `DeployStackRequest`.
+
+    `is_generated` says that swarmctl wrote the files, so the user gets no advice about their labels."""
     attempt, result = attempt or DeploymentAttempt(), result or DeploymentResult()
     attempt.failure = "it was refused"
     asked, made = clone_request(options, stack), session(context)
@@ -167,7 +170,9 @@ def deploy_stack(
     asked.needs_registry = needs_registry
     unresolved = check_images(managers, stack, resolving, current, no_build=options.no_build)
 
-    show_notes = partial(_show_notes, stack, [*first.notes, *kept], current, quiet=options.quiet)
+    show_notes = partial(
+        _show_notes, stack, [*first.notes, *kept], current, quiet=options.quiet, is_generated=is_generated
+    )
     if is_release:
         begun = submit(managers, stack, resolving, logins, _pruning(options), options=asked)
         attempt.failure = failure_of(begun)
@@ -254,19 +259,28 @@ def _check_first(
 
 
 def _show_notes(
-    stack: Stack, notes: list[str], current: CurrentObjects, roles: Iterable[tuple[str, str]] = (), *, quiet: bool
+    stack: Stack,
+    notes: list[str],
+    current: CurrentObjects,
+    roles: Iterable[tuple[str, str]] = (),
+    *,
+    quiet: bool,
+    is_generated: bool,
 ) -> None:
-    """Prints the notes, the roles of services and their routes.
-
-    A service's role is news only if it had no writable mount so far, and is not part of the swarm's own monitoring."""
-    writers = {name for name, service in current.by_name("service").items() if has_writable_mount(service.spec)}
-    news = {name: f"{name} is {role}" for name, role in roles if name not in writers and stack.name != MONITORING_STACK}
-    labelled = {spec.name for spec in stack.services if DATABASE_LABEL in (*spec.labels, *spec.task.container.labels)}
-    for note in (*news.values(), *([_ABOUT_ROLES] if news.keys() - labelled else []), *notes):
+    """Prints the roles of services, the notes, and the services' new routes."""
+    for note in (*([] if is_generated else _describe_new_roles(stack, current, roles)), *notes):
         output.long_note(note)
     if not quiet:
         for spec in stack.services:
             note_routes(spec, current.by_name("service").get(spec.name, types.Service()).spec)
+
+
+def _describe_new_roles(stack: Stack, current: CurrentObjects, roles: Iterable[tuple[str, str]]) -> list[str]:
+    """Says of each service that gets its first writable mount whether it is a database, and how to declare that."""
+    writers = {name for name, service in current.by_name("service").items() if has_writable_mount(service.spec)}
+    news = {name: f"{name} is {role}" for name, role in roles if name not in writers}
+    labelled = {spec.name for spec in stack.services if DATABASE_LABEL in (*spec.labels, *spec.task.container.labels)}
+    return [*news.values(), *([_ABOUT_ROLES] if news.keys() - labelled else [])]
 
 
 def _pruning(options: DeployFlags) -> stacks.Pruning.ValueType:

@@ -65,7 +65,7 @@ def history(context: typer.Context, name: StackName, *, options: HistoryFlags) -
         if response.stack.removing:
             output.note(f"Stack {name} is being removed.")
         elif not releases:
-            output.note(f"Stack {name} has no releases yet; `swarmctl stack deploy` adopts it.")
+            output.note(f"Stack {name} has no releases yet; the next `swarmctl stack deploy` makes the first.")
         _note_drift(response)
         _note_clones(response)
         for request in response.requests:

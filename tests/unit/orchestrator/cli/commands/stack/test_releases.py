@@ -402,7 +402,7 @@ def test_a_stack_without_releases_is_adopted_and_shows_drift(swarm: Swarm, monke
     tasks = set(swarm.api.snapshot.tasks.ids())
     assert "no releases yet" in swarm.run("stack history s")
     swarm.deploy(COMPOSE)
-    assert swarm.history()[0].startswith("1|current|adopted") and set(swarm.api.snapshot.tasks.ids()) == tasks
+    assert swarm.history()[0].startswith("1|current|manual changes") and set(swarm.api.snapshot.tasks.ids()) == tasks
     swarm.run("service update -q --image web:9 s_web")
     assert "since release 1, other commands changed web" in swarm.run(f"stack diff -c {swarm.file} s")
     swarm.run("stack rollback s")

@@ -47,7 +47,7 @@ def pushes(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_only_the_first_deployment_says_what_is_a_database(swarm: Swarm) -> None:
     text = COMPOSE.replace("'web:1',", f"'web:1', {DATABASE},")
     said = swarm.deploy(text)
-    assert "s_web is a database" in said and "give it the label" not in said
+    assert "s_web is a database" in said and "The label" not in said
     said = swarm.deploy(text.replace("'web:1',", "'web:1', hostname: other,"))
     assert "Updating service s_web" in said and "database" not in said
 
