@@ -31,12 +31,12 @@ from tests.bench.docker_swarm import REGISTRY, DockerSwarm
 from tests.bench.reporting import report, say
 from tests.bench.scenarios import Figures
 from tests.bench.subject import wait
-from tests.cluster.test_following import CONSOLE, wait_for
 from tests.support import docker26
 from tests.support.gitea import PASSWORD, Repository, gitea
 from tests.support.https.site import Site
 from tests.support.https.visitor import enable_console
 from tests.support.lab import SWARMCTL, TestLab, isolate, temporary_lab
+from tests.support.labs.following import CONSOLE, wait_for
 from tests.support.openssh import far_away, openssh
 from tests.support.slow_link import SlowLink
 

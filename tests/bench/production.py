@@ -16,11 +16,11 @@ from swarm.v1.stacks_pb2 import StackRequest
 from tests.bench.rehearsal import ballast
 from tests.bench.reporting import report, say
 from tests.bench.subject import wait
-from tests.cluster.test_following import status_of
 from tests.soak import maintenance, shop
 from tests.soak.limits import RELEASE
 from tests.soak.plan import MANAGERS, SHOP, WORKERS
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.following import status_of
 from tests.support.production import edit
 
 REST = 10.0  # seconds before each push

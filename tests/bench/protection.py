@@ -42,8 +42,8 @@ from agent.volumes.replication.rounds import Round, copy_round
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.replication.transfer import CopyTarget
 from agent.volumes.store import VolumeStore
-from tests.integration.agent.volumes.replication.test_copies import AUTHORITY
 from tests.support.managers.certificates import WORKER
+from tests.support.volumes.copying import AUTHORITY
 
 MB, RATE = 10**6, 125 << 20
 EVERY, ROUNDS = 15, 4  # seconds, and rounds in each run

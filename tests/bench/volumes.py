@@ -28,8 +28,8 @@ from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 from agent.volumes.replication.capture import LIMITS
 from agent.volumes.replication.rounds import copy_round
 from agent.volumes.replication.service import NodeCopiesService
-from tests.integration.agent.volumes.replication.test_copies import AUTHORITY, Copying
 from tests.support.managers.certificates import WORKER
+from tests.support.volumes.copying import AUTHORITY, Copying
 
 MB, PAGE = 10**6, 8192
 RNG = random.Random(0)

@@ -9,11 +9,11 @@ import time
 from collections import defaultdict
 from datetime import datetime
 
-from tests.cluster.test_following import CONSOLE, application, follow, wait_for
 from tests.support.gitea import gitea
 from tests.support.https.site import Site
 from tests.support.https.visitor import enable_console
 from tests.support.lab import TestLab, isolate, temporary_lab
+from tests.support.labs.following import CONSOLE, application, follow, wait_for
 
 AIM = 2.0  # seconds
 REST = 2.0  # seconds before each measurement

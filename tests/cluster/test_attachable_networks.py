@@ -1,18 +1,10 @@
 """Standalone containers on a network of the swarm, as with `docker run --network`."""
 
 import re
-import subprocess
 
 from tests.support.lab import TestLab
-from tests.support.programs import DOCKER
+from tests.support.labs.hosts import docker
 from tests.support.waiting import eventually
-
-
-def docker(lab: TestLab, host: str, *arguments: str, exit_code: int = 0) -> str:
-    command = [DOCKER, "--host", f"unix://{lab.host(host).docker_socket}", *arguments]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
-    assert done.returncode == exit_code, f"{command}: {done.stdout}\n{done.stderr}"
-    return (done.stderr if exit_code else done.stdout).strip()
 
 
 def resolve(lab: TestLab, host: str, container: str, name: str) -> list[str]:

@@ -11,15 +11,12 @@ from pathlib import Path
 
 from tests.support import s3
 from tests.support.lab import TestLab
+from tests.support.labs.backups import PASSWORD, inside
+from tests.support.labs.registries import beside_registry
 from tests.support.programs import program
 from tests.support.waiting import eventually
 
 PORT = 9000
-PASSWORD = "RESTIC_PASSWORD=open sesame\n"
-
-
-def beside_registry(lab: TestLab) -> tuple[str, ...]:
-    return "nsenter", f"--net=/run/netns/lab-{lab.name}-switch"
 
 
 @contextmanager
@@ -43,11 +40,6 @@ def secret(lab: TestLab, content: str) -> Iterator[None]:
         lab.run("volume", "update", "--backup-to", "none", "data")
         lab.swarmctl("swarm", "update", "--backup-to", "none")
         lab.swarmctl("secret", "rm", "vault")
-
-
-def inside(lab: TestLab, line: str) -> str:
-    (task,) = lab.wait_running("db", 1, timeout=90)
-    return lab.inside(task.id, "sh", "-c", line).strip()
 
 
 def test_a_volume_comes_back_from_s3_also_without_its_node(lab: TestLab, tmp_path: Path) -> None:

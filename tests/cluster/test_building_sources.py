@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_building import Node, node  # noqa: F401 – a fixture
-from tests.integration.agent.images.build.files.test_git import commit
 from tests.support.hostile_archives import tar
-from tests.support.images.build_sources import serving
+from tests.support.images.build_node import Node, node
+from tests.support.images.build_sources import commit, serving
+
+__all__ = ["node"]
 
 pytestmark = [
     pytest.mark.cluster,
@@ -20,7 +21,7 @@ pytestmark = [
 ]
 
 
-async def test_remote_sources_are_cached_until_they_change(node: Node, tmp_path: Path) -> None:  # noqa: F811
+async def test_remote_sources_are_cached_until_they_change(node: Node, tmp_path: Path) -> None:
     with serving(tmp_path) as site:
         url = site.url.replace("//", "//hidden@")
         site.pages["/a.tgz"] = 200, {}, gzip.compress(tar([("unpacked", tarfile.REGTYPE, "")]))

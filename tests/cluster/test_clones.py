@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.cluster.test_examples_django import SOURCE, customer
 from tests.support.examples import base_image
 from tests.support.gitea import PASSWORD, gitea
 from tests.support.https.load import load
 from tests.support.https.site import Site
 from tests.support.lab import TestLab, isolate, temporary_lab
+from tests.support.labs.example_clients import SOURCE, customer
 from tests.support.sops import encrypt
 from tests.support.waiting import eventually
 

@@ -1,45 +1,15 @@
 """The dashboard in a real browser."""
 
 import json
-import os
 import re
-import signal
-import subprocess
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 
-from playwright.sync_api import Page, expect, sync_playwright
+from playwright.sync_api import expect
 
-from tests.support.chromium import CHROMIUM
-from tests.support.lab import SWARMCTL, TestLab, temporary_lab
+from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.dashboard import TIMEOUT, opened
 from tests.support.waiting import eventually
-
-TIMEOUT = 30_000  # milliseconds
-
-
-@contextmanager
-def opened(lab: TestLab) -> Iterator[Page]:
-    """The first page of `swarmctl dashboard`."""
-    process = subprocess.Popen(
-        [str(SWARMCTL), "dashboard", "--no-browser"],
-        env={**os.environ, "SWARM_LAB": lab.name},
-        stdout=subprocess.PIPE,
-        text=True,
-    )
-    try:
-        assert process.stdout is not None
-        link = process.stdout.readline().strip()
-        with sync_playwright() as playwright:
-            browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
-            page = browser.new_context().new_page()  # so that a test can open further tabs
-            page.set_default_timeout(TIMEOUT)
-            page.goto(link)
-            yield page
-            browser.close()
-    finally:
-        process.send_signal(signal.SIGINT)
-        process.wait(60)
 
 
 def test_a_service_grows_and_breaks_before_the_users_eyes(lab: TestLab) -> None:

@@ -12,13 +12,12 @@ from orchestrator.lab.layout import load
 from tests.support import postgres, production, programs
 from tests.support.examples import base_image
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.data_guide import PASSWORD, RESTORE, UPGRADE
 from tests.support.manual import BLOCK, block_of, text_of
 from tests.support.transcripts import Page, in_lab
 from tests.support.waiting import eventually
 
 RELEASING, TOTAL_LOSS = "docs/guides/releasing.md", "docs/guides/total-loss.md"
-RESTORE, PASSWORD = "Get earlier data back", "Change a database's password"
-UPGRADE = "Upgrade a database to a major version"
 FILE = block_of("docs/guides/going-live.md#3-describe-the-application")
 # The image `examples` has PostgreSQL 15 and the shop's libraries. So it is the base of both, which saves minutes.
 DOCKERFILE = """

@@ -2,20 +2,19 @@
 
 import json
 import os
-import shlex
 import signal
 import subprocess
 import urllib.request
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
-import pytest
-
 from orchestrator.lab.layout import LabHost
-from tests.support.lab import SWARMCTL, TestLab
+from tests.support.lab import TestLab
+from tests.support.labs.docker_client import Docker, docker
 from tests.support.ports import free_port
 from tests.support.programs import DOCKER
 from tests.support.waiting import eventually
+
+__all__ = ["docker"]
 
 STACK = """
 version: "3.8"
@@ -37,32 +36,6 @@ scrape_configs:
   - job_name: x
     dockerswarm_sd_configs: [{host: "unix://SOCKET", role: tasks, refresh_interval: 1s}]
 """
-Docker = Callable[..., str]
-
-
-@pytest.fixture
-def docker(lab: TestLab, tmp_path: Path) -> Iterator[Docker]:
-    """Runs `docker` against `swarmctl docker-api`."""
-    socket = tmp_path / "docker.sock"
-    environment = {**os.environ, "SWARM_LAB": lab.name, "DOCKER_HOST": f"unix://{socket}"}
-
-    def run(*arguments: str, exit_code: int = 0, typed: str = "", terminal: bool = False) -> str:
-        command = [DOCKER, *arguments]
-        if terminal:
-            command = ["script", "--quiet", "--return", "--command", shlex.join(command), "/dev/null"]
-        done = subprocess.run(
-            command, capture_output=True, text=True, timeout=90, env=environment, cwd=tmp_path, check=False, input=typed
-        )
-        assert done.returncode == exit_code, f"{command}: {done.stdout}\n{done.stderr}"
-        return done.stdout + (done.stderr if exit_code else "")
-
-    server = [str(SWARMCTL), "docker-api", "--socket", str(socket)]
-    with subprocess.Popen(server, env=environment, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            assert process.stdout is not None and process.stdout.readline() == f"export DOCKER_HOST=unix://{socket}\n"
-            yield run
-        finally:
-            process.terminate()
 
 
 def test_docker_deploys_changes_and_removes_a_stack(lab: TestLab, docker: Docker, tmp_path: Path) -> None:

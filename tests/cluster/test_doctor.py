@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from orchestrator.cli.commands.system.acceptance.results import Check
-from tests.cluster.encryption.test_nat import run_in
 from tests.support import faulty_runtime
+from tests.support.cli.reports import files_of
 from tests.support.https.pebble import running_pebble
 from tests.support.lab import SWARMCTL, TestLab, isolate, temporary_lab
+from tests.support.labs.hosts import run_in
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.cli.report.test_report import files_of
 
 DOMAIN = "shop.example.com"
 HOSTS = ("m1", "w1", "w2", "w3")

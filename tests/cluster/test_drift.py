@@ -3,7 +3,7 @@
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from tests.cluster.test_bridge_networks import container_id, published, start
+from tests.support.labs.bridges import container_id, published, start
 from tests.support.labs.network_lab import BACKEND, INGRESS, Host, laboratory, run
 
 pytestmark = pytest.mark.cluster

@@ -9,29 +9,10 @@ import pytest
 from agent.volumes.copies import CopyStore
 from tests.support.faults import unplugged
 from tests.support.lab import TestLab
+from tests.support.labs.example_clients import WRITER
 from tests.support.waiting import eventually
 
 DB, DATA = "database_db", "database_data"
-# Prints the number and the time of each row after the database has confirmed it.
-WRITER = """
-import itertools, time, psycopg2
-cursor, password = None, open("/run/secrets/database_password").read().strip()
-for number in itertools.count():
-    try:
-        if cursor is None:
-            connection = psycopg2.connect(
-                host="db", user="postgres", password=password, connect_timeout=2, tcp_user_timeout=3000,
-                keepalives_idle=1, keepalives_interval=1,
-            )
-            connection.autocommit = True
-            cursor = connection.cursor()
-            cursor.execute("CREATE TABLE IF NOT EXISTS orders (id int PRIMARY KEY)")
-        cursor.execute("INSERT INTO orders VALUES (%s)", [number])
-        print(number, time.time_ns(), flush=True)
-    except psycopg2.Error:
-        cursor = None
-    time.sleep(0.05)
-"""
 
 
 class Shop:

@@ -1,20 +1,18 @@
 """Good and bad releases of compose-examples/django under load. Its Compose file has no update settings."""
 
 import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import yaml
 
-from tests.support.examples import EXAMPLES, base_image
-from tests.support.https.load import Echo, Lost, Requests, load
+from tests.support.examples import base_image
+from tests.support.https.load import load
 from tests.support.https.site import Site
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.example_clients import SOURCE, customer
 from tests.support.waiting import eventually
 
-SOURCE = EXAMPLES / "django"
 DOWNTIME = "service shop_web will be down for a moment"
 # A file of the application, and the code that is appended to it.
 GOOD = "wsgi.py", ""
@@ -29,19 +27,6 @@ BAD_MIGRATION = (
     "    dependencies = [('shop', '0001_initial')]\n"
     "    operations = [migrations.RunSQL('DROP TABLE missing_table')]",
 )
-
-
-@contextmanager
-def customer(site: Site, _: Requests) -> Iterator[Echo]:
-    """No proxy repeats a POST, so none can hide a loss."""
-
-    def order(message: bytes) -> bool:
-        response = site.request("/", b"")
-        if response.status != 200:
-            raise Lost(f"{response.status} {response.body[:80]!r}")
-        return True
-
-    yield order
 
 
 @dataclass

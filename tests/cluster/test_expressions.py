@@ -4,8 +4,8 @@ import json
 from pathlib import Path
 
 from orchestrator.lab.monitoring import IMPORT_FLAGS, image_archive
-from tests.cluster.https.test_team_alerts import webhook
 from tests.support.lab import temporary_lab
+from tests.support.monitoring.webhook import webhook
 from tests.support.waiting import eventually
 
 TIMEOUT = 300  # seconds

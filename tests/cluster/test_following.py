@@ -2,39 +2,26 @@
 
 import json
 import re
-import shutil
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
-from orchestrator.lab.quickstart import BUSYBOX
-from tests.cluster.test_teams import member_of
 from tests.support.chromium import CHROMIUM
-from tests.support.gitea import PASSWORD, Gitea, Repository, gitea
+from tests.support.gitea import PASSWORD, Gitea, gitea
 from tests.support.https.lab import ARGUMENTS, HttpsLab
 from tests.support.https.load import keep_alive, load, new_connections, slow
 from tests.support.https.site import Site
 from tests.support.https.visitor import Visitor, enable_console, invitation_link
 from tests.support.lab import TestLab, isolate, temporary_lab
+from tests.support.labs.following import COMPOSE, CONSOLE, DOCKERFILE, LONG, application, follow, status_of, wait_for
+from tests.support.labs.teams import member_of
 from tests.support.sops import encrypt
 from tests.support.waiting import eventually
 
-CONSOLE = "console.example.test"
-LONG = 180.0  # seconds
-DOCKERFILE = "FROM scratch\nCOPY busybox /bin/busybox\nCOPY version /version\n"
-COMPOSE = """
-x-common: &common
-  stop_signal: SIGKILL
-  deploy: {update_config: {monitor: 300ms}, rollback_config: {monitor: 300ms}}
-services:
-  web: {<<: *common, build: ., command: [/bin/busybox, sleep, 1d]}
-  db: {<<: *common, image: base, command: [/bin/busybox, sleep, 1d]}
-"""
 CRASHING = """
 services:
   web: {build: ., command: [/bin/busybox, "false"], deploy: {update_config: {monitor: 1m}}}
@@ -53,35 +40,6 @@ def swarm() -> Iterator[TestLab]:
 def server(swarm: TestLab) -> Iterator[Gitea]:
     with gitea(swarm.layout.gateway, {CONSOLE: swarm.host("m1").address}) as running:
         yield running
-
-
-def application(server: Gitea, name: str, directory: str = ".") -> Repository:
-    made = server.repository(name)
-    (made.directory / directory).mkdir(exist_ok=True)
-    shutil.copy(BUSYBOX, made.directory / directory / "busybox")
-    files = {"Dockerfile": DOCKERFILE, "compose.yaml": COMPOSE, "version": "A"}
-    made.push({f"{directory}/{file}": text for file, text in files.items()})
-    return made
-
-
-def follow(lab: TestLab, repository: Repository, *flags: str) -> subprocess.CompletedProcess[str]:
-    arguments = (repository.https_url, *repository.https_flags, "--interval=1h", *flags)
-    return lab.run("stack", "follow", *arguments, stdin=PASSWORD, timeout=LONG)
-
-
-def status_of(lab: TestLab, stack: str) -> dict[str, Any]:
-    return dict(lab.json("source", "inspect", stack)[0]["status"] or {})
-
-
-def wait_for(lab: TestLab, stack: str, commit: str, state: str) -> None:
-    def check() -> bool:
-        status = status_of(lab, stack)
-        assert (status["deployments"][0]["commit"], status["deployments"][0]["state"].lower()) == (commit, state), (
-            status
-        )
-        return True
-
-    eventually(check, timeout=LONG)
 
 
 def version(lab: TestLab, stack: str) -> str:

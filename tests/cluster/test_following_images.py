@@ -1,10 +1,10 @@
 """A stack follows a tag in a real registry."""
 
-from tests.cluster import test_signed_images
-from tests.cluster.test_signed_images import APP, OFFLINE, Host
+from tests.support.labs.signing_host import APP, OFFLINE, Host, host
 from tests.support.waiting import eventually
 
-host = test_signed_images.host
+__all__ = ["host"]
+
 LONG = 180.0  # seconds
 COMPOSE = f"""
 x-common: &common

@@ -9,7 +9,7 @@ import pytest
 from swarm.v1 import containers_pb2 as containers
 
 from agent.network.kernel import namespaces
-from tests.cluster.test_bridge_networks import start
+from tests.support.labs.bridges import start
 from tests.support.labs.network_lab import Host, Lab, laboratory, run
 
 pytestmark = pytest.mark.cluster

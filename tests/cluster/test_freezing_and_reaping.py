@@ -7,10 +7,11 @@ import pytest
 from swarm.basics.errors import DeadlineExceeded
 
 from agent.runtime import cgroups
-from tests.cluster.test_runtime import bench, pytestmark
-from tests.support.labs.runtime_bench import Bench
+from tests.support.labs.runtime_bench import NEEDS_CONMON, Bench, bench
 
-__all__ = ["bench", "pytestmark"]
+__all__ = ["bench"]
+
+pytestmark = [pytest.mark.cluster, NEEDS_CONMON]
 
 
 async def test_commands_that_time_out_leave_no_zombies(bench: Bench) -> None:

@@ -13,12 +13,14 @@ from swarm.images.documents import digest_of
 
 from agent.images.storage.importing import ImageParts, add_image
 from agent.images.store import BuildahImages
-from tests.cluster.test_images import authority, lines, pytestmark, registry, store
 from tests.support import docker26
 from tests.support.image_archives import save
 from tests.support.images.registry import Authority, Registry
+from tests.support.images.stores import NEEDS_BUILDAH, authority, lines, registry, store
 
-__all__ = ["authority", "pytestmark", "registry"]
+__all__ = ["authority", "registry"]
+
+pytestmark = [pytest.mark.cluster, NEEDS_BUILDAH]
 
 NAMES = ("app:1", "app:2", "app:latest")
 SETTINGS = {

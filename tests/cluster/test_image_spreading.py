@@ -5,20 +5,18 @@ import re
 import shutil
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from agent.images.storage.layers import Layers
 from orchestrator.cli.images.lookups import BACKOFF
-from orchestrator.lab import hosts
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.support import commands
 from tests.support.lab import TestLab, isolate, temporary_lab
+from tests.support.labs.registries import REGISTRY, registry_on_manager
 from tests.support.waiting import eventually
 
-REGISTRY = "127.0.0.1:5000"  # only inside the manager's namespace
 DOCKERFILE = """FROM scratch
 COPY busybox /bin/busybox
 COPY Dockerfile /
@@ -61,20 +59,6 @@ def test_an_image_with_a_registrys_name_spreads_from_a_manager(small_lab: TestLa
     lab.swarmctl("service", "create", "-d", "--name=vendor", "--constraint=node.hostname==w2", image)
     lab.wait_running("vendor", 1)
     lab.remove_services()
-
-
-@contextmanager
-def registry_on_manager(lab: TestLab, directory: Path) -> Iterator[None]:
-    storage = f"storage: {{filesystem: {{rootdirectory: {directory / 'data'}}}}}"
-    (directory / "registry.yml").write_text(f"version: 0.1\n{storage}\nhttp: {{addr: '{REGISTRY}'}}\n")
-    log, command = directory / "registry.log", ["docker-registry", "serve", str(directory / "registry.yml")]
-    registry = hosts.spawn(command, namespace=lab.host("m1").namespace_path, log=log)
-    try:
-        eventually(lambda: "listening on" in log.read_text())
-        yield
-    finally:
-        registry.kill()
-        registry.wait()
 
 
 def test_an_update_to_a_running_tag_fails_if_its_registry_stays_down(small_lab: TestLab, tmp_path: Path) -> None:

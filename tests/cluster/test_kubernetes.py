@@ -4,6 +4,7 @@ import subprocess
 from pathlib import Path
 
 from tests.support.lab import TestLab
+from tests.support.labs.projects import stack
 from tests.support.programs import program
 from tests.support.waiting import eventually
 
@@ -49,12 +50,6 @@ spec:
 ---
 {apiVersion: v1, kind: Service, metadata: {name: site}, spec: {selector: {app: peer}, ports: [{port: 80, targetPort: http}]}}
 """
-
-
-def stack(lab: TestLab, command: str, manifests: str) -> subprocess.CompletedProcess[str]:
-    done = lab.run("stack", command, "-c", "-", "kube", stdin=manifests, timeout=300)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done
 
 
 def test_the_containers_of_a_pod_share_files_and_services_lead_to_them(lab: TestLab) -> None:

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from orchestrator.lab import hosts
-from tests.cluster.test_attachable_networks import docker
 from tests.support.lab import TestLab, fill
+from tests.support.labs.hosts import docker
 from tests.support.waiting import eventually
 
 _numbers = count()

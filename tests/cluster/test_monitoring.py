@@ -13,13 +13,13 @@ from swarm.basics.names import PROMETHEUS_SERVICE
 
 from orchestrator.lab.monitoring import IMPORT_FLAGS, image_archive
 from orchestrator.monitoring.stack import CERTIFICATE, TOKEN
-from tests.cluster.test_backups import PASSWORD
-from tests.cluster.test_dashboard import opened
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.backups import PASSWORD
+from tests.support.labs.dashboard import opened
+from tests.support.monitoring.earlier_stack import OF_LEVEL_10
 from tests.support.programs import program
 from tests.support.prometheus import Prometheus, grafana_queries, hurried
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.cli.commands.test_monitoring import OF_LEVEL_10
 
 NODE = "m1"
 PUBLISHED = "services: {prometheus: {ports: ['9090:9090']}}"

@@ -2,7 +2,6 @@
 
 import io
 import json
-import shutil
 import tarfile
 from collections.abc import Iterator
 from hashlib import sha256
@@ -15,21 +14,15 @@ from swarm.basics.errors import InUse
 from agent.images.reference import parse
 from agent.images.storage.importing import ImageParts, add_image
 from agent.images.store import BuildahImages
-from orchestrator.lab.quickstart import BUSYBOX
-from tests.cluster.test_images import authority, store
 from tests.support import docker26
 from tests.support.images.registry import Authority
+from tests.support.images.stores import authority, store
 from tests.support.lab import TestLab, isolate, temporary_lab
+from tests.support.labs.projects import DOCKERFILE, project
 from tests.support.waiting import eventually
 
 __all__ = ["authority"]  # fixtures
 
-DOCKERFILE = """FROM scratch
-COPY busybox /bin/busybox
-COPY version /www/version
-STOPSIGNAL SIGKILL
-CMD ["/bin/busybox", "httpd", "-f", "-h", "/www"]
-"""
 COMPOSE = """
 services:
   web:
@@ -47,13 +40,6 @@ def bare_lab() -> Iterator[TestLab]:
     with temporary_lab(3, 1, with_registry=False) as lab:
         isolate(lab, *(host.name for host in lab.layout.hosts))
         yield lab
-
-
-def project(directory: Path, version: str) -> Path:
-    shutil.copy(BUSYBOX, directory / "busybox")
-    (directory / "Dockerfile").write_text(DOCKERFILE)
-    (directory / "version").write_text(version)
-    return directory
 
 
 def wait_for_version(lab: TestLab, version: str, requests: int = 8) -> None:

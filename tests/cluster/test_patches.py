@@ -25,13 +25,13 @@ from agent.images.store import BuildahImages
 from agent.runtime import cgroups
 from orchestrator.lab import hosts
 from orchestrator.lab.disks import Disk
-from tests.cluster.test_building import SHELL, TAG, Node, node
-from tests.cluster.test_image_peers import NATIVE, Swarm
 from tests.support import docker26
 from tests.support.building import build_with
 from tests.support.disks import expose_missing_syncs
 from tests.support.image_archives import save
 from tests.support.images import registry as registries
+from tests.support.images.build_node import SHELL, TAG, Node, node
+from tests.support.images.peers import NATIVE, Swarm
 from tests.support.waiting import eventually
 
 __all__ = ["node"]

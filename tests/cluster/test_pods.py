@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_kubernetes import stack
 from tests.support.lab import TestLab
+from tests.support.labs.projects import stack
 from tests.support.programs import program
 from tests.support.waiting import eventually
 

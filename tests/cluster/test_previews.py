@@ -15,12 +15,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_own_images import project
 from tests.support.https.pebble import Pebble, running_pebble
 from tests.support.https.site import Site
 from tests.support.https.stub_server import TOKEN, Handler, Stub
 from tests.support.https.visitor import Visitor, enable_console, invitation_link
 from tests.support.lab import TestLab, isolate, temporary_lab
+from tests.support.labs.projects import project
 from tests.support.laptop import Laptop
 from tests.support.manual import text_of
 from tests.support.waiting import eventually

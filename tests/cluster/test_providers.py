@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.encryption.test_nat import join, project, run_in
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.hosts import join, run_in
+from tests.support.labs.secret_page import project
 from tests.support.labs.wire import Pair
 from tests.support.nat import one_to_one
 from tests.support.waiting import eventually

@@ -21,9 +21,9 @@ from swarm.v1.types_pb2 import LoginSpec
 from agent.images.store import BuildahImages
 from tests.support.image_archives import SmallImage, classic_archive, tar_of
 from tests.support.images import registry as registries
+from tests.support.images.fake_registry import Asked, Reply, basic, site
 from tests.support.images.registry import Authority, Registry
 from tests.support.ports import free_port
-from tests.unit.agent.images.registry.test_lookups import Asked, Reply, basic, site
 
 pytestmark = [
     pytest.mark.cluster,

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_secrets import in_arguments, on_disks
 from tests.support.lab import TestLab
+from tests.support.labs.leaks import in_arguments, on_disks
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
 

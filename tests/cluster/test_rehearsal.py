@@ -5,8 +5,8 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.cluster.test_volume_faults import problem, rows, write
 from tests.support.lab import SWARMCTL, TestLab, temporary_lab
+from tests.support.labs.volumes import problem, rows, write
 from tests.support.waiting import eventually
 
 

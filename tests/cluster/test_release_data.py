@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_examples_database import WRITER
 from tests.support.lab import TestLab
+from tests.support.labs.example_clients import WRITER
 from tests.support.waiting import eventually
 
 COMPOSE = """

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.cluster.test_data_guides import PASSWORD, RESTORE, UPGRADE
 from tests.support.lab import SWARMCTL, TestLab, temporary_lab
+from tests.support.labs.data_guide import PASSWORD, RESTORE, UPGRADE
 from tests.support.manual import block_of
 from tests.support.transcripts import Page, in_lab
 from tests.support.waiting import eventually

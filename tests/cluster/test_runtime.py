@@ -7,7 +7,6 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -42,23 +41,14 @@ from agent.runtime.interface import (
 )
 from agent.runtime.observation import MONITOR_LOST
 from agent.runtime.oci import OciRuntime
+from tests.support.agents.exec_client import ID, Client
 from tests.support.cdi import write_gpus
-from tests.support.labs.runtime_bench import Bench, opened, printed
+from tests.support.labs.runtime_bench import NEEDS_CONMON, Bench, bench, printed
 from tests.support.waiting import idle
-from tests.unit.agent.exec.test_sessions import ID, Client
 
-pytestmark = [
-    pytest.mark.cluster,
-    pytest.mark.skipif(os.geteuid() != 0 or shutil.which("conmon") is None, reason="needs root, conmon and runc"),
-]
+__all__ = ["bench"]
 
-
-@pytest.fixture(params=["crun", "runc"])
-async def bench(request: pytest.FixtureRequest) -> AsyncIterator[Bench]:
-    if shutil.which(request.param) is None:
-        pytest.skip(f"{request.param} is not installed")
-    async with opened(request.param) as found:
-        yield found
+pytestmark = [pytest.mark.cluster, NEEDS_CONMON]
 
 
 @pytest.mark.essential

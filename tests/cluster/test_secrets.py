@@ -1,13 +1,12 @@
 """Secrets and configs on real hosts: where their content is, where it is not, and how it is updated."""
 
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from orchestrator.lab import hosts
 from tests.support.lab import TestLab
+from tests.support.labs.leaks import in_arguments, on_disks
 from tests.support.waiting import eventually
 
 CONTENT = "sesame-7f3a"
@@ -26,26 +25,6 @@ def lab_with_files(lab: TestLab, tmp_path: Path) -> Iterator[TestLab]:
     lab.remove_services()
     lab.swarmctl("secret", "rm", "key")
     lab.swarmctl("config", "rm", "site")
-
-
-def on_disks(lab: TestLab, content: str) -> list[str]:
-    """The files on all hosts' disks that contain `content`."""
-    states = [host.state_directory for host in lab.layout.hosts]
-    done = subprocess.run(["grep", "-rlaF", "--", content, *states], capture_output=True, text=True, check=False)
-    return done.stdout.splitlines()
-
-
-def in_arguments(lab: TestLab, content: str) -> list[int]:
-    """The processes on all hosts that have `content` in their arguments or environment."""
-    pids = [pid for host in lab.layout.hosts for pid in hosts.processes(host).all]
-    return [pid for pid in pids if any(content.encode() in _read(pid, name) for name in ("cmdline", "environ"))]
-
-
-def _read(pid: int, name: str) -> bytes:
-    try:
-        return Path(f"/proc/{pid}/{name}").read_bytes()
-    except OSError:  # the process has exited
-        return b""
 
 
 def holders(lab: TestLab) -> set[str]:

@@ -6,8 +6,8 @@ import pytest
 from swarm.basics.names import AGENT_PORT
 
 from orchestrator.core.dispatcher.reads.service import VARIABLE
-from tests.cluster.encryption.test_mesh import drop_incoming
 from tests.support.lab import SWARMCTL, TestLab, temporary_lab
+from tests.support.labs.hosts import drop_incoming
 from tests.support.terminal import Terminal
 from tests.support.waiting import eventually
 

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from tests.cluster.test_teams import member_of
 from tests.support.gitea import PASSWORD, gitea
 from tests.support.lab import isolate, temporary_lab
+from tests.support.labs.teams import member_of
 from tests.support.sops import encrypt
 from tests.support.waiting import eventually
 

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from tests.cluster.test_own_images import project
 from tests.support.lab import isolate, temporary_lab
+from tests.support.labs.projects import project
 from tests.support.waiting import eventually
 
 COMPOSE = """

@@ -4,10 +4,8 @@ changed limits, and parts of the host."""
 import asyncio
 import ctypes
 import os
-import shutil
 import signal
 import time
-from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -20,23 +18,17 @@ from agent.runtime import cgroups
 from agent.runtime.interface import BindMount, ContainerPhase
 from agent.runtime.oci import OciRuntime
 from orchestrator.docker_api.node import monitor
-from tests.support.labs.runtime_bench import Bench, call, opened, printed
+from tests.support.labs.runtime_bench import NEEDS_CONMON, Bench, bench, call, printed
 from tests.support.waiting import eventually
+
+__all__ = ["bench"]
 
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.skipif(os.geteuid() != 0 or shutil.which("conmon") is None, reason="needs root, conmon and runc"),
+    NEEDS_CONMON,
 ]
 
 LONG_ID = "0123456789abcdef" * 4
-
-
-@pytest.fixture(params=["crun", "runc"])
-async def bench(request: pytest.FixtureRequest) -> AsyncIterator[Bench]:
-    if shutil.which(request.param) is None:
-        pytest.skip(f"{request.param} is not installed")
-    async with opened(request.param) as found:
-        yield found
 
 
 async def attached(bench: Bench, container_id: str, **options: float) -> monitor.Attachment:

@@ -16,8 +16,8 @@ from agent.images import container_files
 from agent.images.changes import ChangeKind
 from agent.images.storage.unpacker import Unusual
 from agent.images.store import BuildahImages
-from tests.cluster.test_images import authority, build, context, lines, registry, store
 from tests.support.images.registry import Authority, Registry
+from tests.support.images.stores import authority, build, context, lines, registry, store
 
 __all__ = ["authority", "registry"]  # fixtures
 

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from tests.support import commands
+from tests.support.cli.reports import files_of
 from tests.support.lab import TestLab
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.cli.report.test_report import files_of
 
 
 def usage(lab: TestLab, node: str) -> dict[str, dict[str, Any]]:

@@ -17,11 +17,11 @@ from swarm.v1.control_pb2_grpc import ControlStub
 from swarm.v1.image_catalog_pb2 import PublishImageRequest
 
 from orchestrator.lab.quickstart import BUSYBOX
-from tests.cluster.test_image_spreading import REGISTRY, registry_on_manager
-from tests.cluster.test_own_images import project
-from tests.cluster.test_teams import Member, member_of
 from tests.support.image_archives import SmallImage, classic_archive, tar_of
 from tests.support.lab import TestLab, isolate, temporary_lab
+from tests.support.labs.projects import project
+from tests.support.labs.registries import REGISTRY, registry_on_manager
+from tests.support.labs.teams import Member, member_of
 from tests.support.waiting import eventually
 
 ONCE = "service create -d --restart-condition none --stop-signal SIGKILL"

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_teams import Member, member_of
 from tests.support import faults
 from tests.support.lab import TestLab, isolate, temporary_lab
+from tests.support.labs.teams import Member, member_of
 from tests.support.waiting import eventually
 
 PUBLIC, DENIED, PRIVATE = "198.51.100.1", "203.0.113.1", "192.168.213.1"

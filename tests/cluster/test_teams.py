@@ -1,17 +1,15 @@
 """Members of two teams build and deploy from their own machines."""
 
-import os
 import shlex
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_own_images import project
-from tests.support import commands
 from tests.support.https.site import Site
 from tests.support.lab import TestLab, isolate, temporary_lab
+from tests.support.labs.projects import project
+from tests.support.labs.teams import member_of
 from tests.support.waiting import eventually
 
 COMPOSE = """
@@ -35,36 +33,12 @@ volumes: {rows: }
 NET_RAW = 1 << 13
 
 
-@dataclass
-class Member:
-    home: Path
-
-    def run(self, line: str, *, fails: bool = False) -> str:
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
-        environment |= {
-            "XDG_CONFIG_HOME": str(self.home),
-            "DOCKER_CONFIG": str(self.home),
-            "NO_COLOR": "1",
-            "COLUMNS": "250",
-        }
-        done = commands.swarmctl(shlex.split(line), environment, "", 300)
-        assert bool(done.returncode) == fails, done
-        return done.stdout + done.stderr
-
-
 @pytest.fixture(scope="module")
 def swarm() -> Iterator[TestLab]:
     with temporary_lab(1, 0, with_registry=False) as lab:
         isolate(lab, "m1")
         lab.import_busybox("base", "busybox")
         yield lab
-
-
-def member_of(lab: TestLab, team: str, directory: Path) -> Member:
-    lab.swarmctl("team", "create", team, "--domain", f"{team}.test")
-    member = Member(directory / team)
-    member.run(f"user login {lab.swarmctl('user', 'invite', '-q', f'of-{team}', '--team', team).split()[-1]}")
-    return member
 
 
 def test_a_member_deploys_watches_and_rolls_back_a_stack(swarm: TestLab, tmp_path: Path) -> None:

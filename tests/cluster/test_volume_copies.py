@@ -14,6 +14,7 @@ from swarm.v1.control_pb2_grpc import ControlStub
 
 from agent.volumes.blocks.files import opened, path_of
 from tests.support.lab import TestLab
+from tests.support.labs.volumes import copies_on
 from tests.support.volumes.compared_pair import rot
 from tests.support.waiting import eventually
 
@@ -30,12 +31,6 @@ def create(lab: TestLab, name: str, script: str = COUNT) -> str:
     primary = lab.running(name)[0].node
     eventually(lambda: copies_on(lab, name) - {primary})
     return primary
-
-
-def copies_on(lab: TestLab, name: str) -> set[str]:
-    """The hosts that have a complete copy."""
-    place = f"volumes/.copies/{name}/complete/content/log"
-    return {host.name for host in lab.layout.hosts if (host.state_directory / place).exists()}
 
 
 def counted(lab: TestLab, name: str, host: str) -> list[int]:

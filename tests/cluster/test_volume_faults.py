@@ -4,38 +4,11 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tests.cluster.test_attachable_networks import docker
 from tests.support.lab import SWARMCTL, TestLab
+from tests.support.labs.hosts import docker
+from tests.support.labs.volumes import problem, rows, start, write
 from tests.support.truth import reachable_or_reported
 from tests.support.waiting import eventually
-
-
-def start(lab: TestLab, name: str, host: str) -> None:
-    """Starts a service with a volume of the same name on the host. Nothing keeps it there."""
-    settings = "--quiet", "--update-monitor", "0s", "--stop-signal", "KILL"
-    mount, there = f"type=volume,source={name},target=/data", f"node.hostname=={host}"
-    lab.swarmctl("service", "create", *settings, "--name", name, "--mount", mount, "--constraint", there, "web")
-    lab.swarmctl("service", "update", "--quiet", "--constraint-rm", there, name)
-
-
-def write(lab: TestLab, name: str, row: str) -> None:
-    lab.swarmctl("exec", name, "sh", "-c", f"echo {row} >> /data/rows")
-
-
-def rows(lab: TestLab, name: str) -> list[str]:
-    eventually(lambda: lab.run("exec", name, "true").returncode == 0, timeout=60)
-    return lab.swarmctl("exec", name, "cat", "/data/rows").split()
-
-
-def problem(lab: TestLab, text: str) -> str:
-    """Waits until `status` reports a problem with this text, and returns all that it says."""
-
-    def reported() -> str:
-        done = lab.run("status")
-        said = " ".join(done.stdout.split())
-        return said if done.returncode == 1 and text in said else ""
-
-    return eventually(reported, timeout=60)
 
 
 def copied(lab: TestLab, name: str, row: str) -> str:

@@ -37,10 +37,10 @@ from agent.volumes.replication.comparison.sender import Comparison
 from agent.volumes.replication.rounds import Round, copy_round
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.store import VolumeStore
-from tests.integration.agent.volumes.replication.test_capture import TICK
-from tests.integration.agent.volumes.replication.test_copies import AUTHORITY, WORKER, Copying
 from tests.support.file_writers import PAGE, FileWriter
 from tests.support.loop_disks import MKFS, Disk
+from tests.support.managers.certificates import WORKER
+from tests.support.volumes.copying import AUTHORITY, TICK, Copying
 from tests.support.waiting import TIMEOUT, until
 
 CUTS = int(os.environ.get("SWARM_TEST_CUTS", "10"))

@@ -4,8 +4,8 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.cluster.test_backups import PASSWORD, inside
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.backups import PASSWORD, inside
 from tests.support.repositories import flip_a_bit, packs_by_size
 from tests.support.waiting import eventually
 

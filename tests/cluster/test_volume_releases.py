@@ -4,9 +4,9 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.cluster.test_docker_api import Docker, docker
-from tests.cluster.test_volume_copies import copies_on
 from tests.support.lab import TestLab
+from tests.support.labs.docker_client import Docker, docker
+from tests.support.labs.volumes import copies_on
 from tests.support.waiting import eventually
 
 __all__ = ["docker"]

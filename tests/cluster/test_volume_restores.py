@@ -6,9 +6,10 @@ from pathlib import Path
 
 from swarm.v1.control_pb2 import GetClusterRequest
 
-from tests.cluster.test_backups import PASSWORD, beside_registry
 from tests.support import s3
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.backups import PASSWORD
+from tests.support.labs.registries import beside_registry
 from tests.support.waiting import eventually
 
 # `web` stores a file, and then asks `db` on another node to store its row. At its start, it drops a file without a row.

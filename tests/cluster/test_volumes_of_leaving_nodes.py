@@ -1,8 +1,8 @@
 """A server with the only contents of a volume does not go before a drain has moved them."""
 
-from tests.cluster.test_attachable_networks import docker
-from tests.cluster.test_volume_faults import start, write
 from tests.support.lab import temporary_lab
+from tests.support.labs.hosts import docker
+from tests.support.labs.volumes import start, write
 from tests.support.waiting import eventually
 
 

@@ -8,8 +8,8 @@ import re
 
 import pytest
 
-from tests.cluster.servers.test_setup import PASSWORD, on_terminal, refusal
 from tests.support.servers import Site, images, servers
+from tests.support.servers.setup_commands import PASSWORD, on_terminal, refusal
 from tests.support.servers.site import WEB
 from tests.support.waiting import eventually
 

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.cluster.test_backups import beside_registry
-from tests.cluster.test_teams import Member, member_of
 from tests.soak.limits import RELEASE
 from tests.soak.plan import SHOP
 from tests.support import postgres_ha, production, s3
 from tests.support.gitea import Repository, gitea
 from tests.support.lab import Task, TestLab
+from tests.support.labs.registries import beside_registry
+from tests.support.labs.teams import Member, member_of
 
 DOMAIN = f"{SHOP}.test"
 FIRST_VERSION = "1"

@@ -86,6 +86,8 @@ AREAS = {
     "compose-examples/guestbook/*": "https",
     "compose-examples/production/*": "soak servers-live guides guides-data",
     "tests/support/servers/*": _SERVERS,
+    "tests/support/simulations/raft/*": "raft",
+    "tests/support/simulations/swarm/*": "swarm",
     "{docs/*,*.md,LICENSE,.ci/*,.git*,tests/bench/*,tests/compat/*,tests/machines/*,tests/support/machines/*}": ALWAYS,
 }
 

@@ -14,9 +14,9 @@ from swarm.v1.control_pb2 import ListRequest
 
 from orchestrator.lab import hosts
 from orchestrator.lab.layout import LabHost
-from tests.cluster.test_own_images import project
 from tests.support import inventory
 from tests.support.lab import TestLab, isolate, temporary_lab
+from tests.support.labs.projects import project
 from tests.support.metrics import samples, scrape
 from tests.support.waiting import eventually
 

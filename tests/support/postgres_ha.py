@@ -22,11 +22,11 @@ from pathlib import Path
 import yaml
 
 from orchestrator.lab import hosts, wiring
-from tests.cluster.test_backups import beside_registry
 from tests.support import s3
 from tests.support.examples import EXAMPLES
 from tests.support.https.site import Site
 from tests.support.lab import Task, TestLab, isolate, temporary_lab
+from tests.support.labs.registries import beside_registry
 from tests.support.production import add_base_images
 from tests.support.waiting import eventually
 

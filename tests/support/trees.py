@@ -6,8 +6,11 @@ Any other value is a file's text.
 
 import os
 import random
+import struct
 from collections.abc import Mapping
 from pathlib import Path
+
+NET_RAW = struct.pack("<5I", 0x02000001, 1 << 13, 0, 0, 0)  # as `setcap cap_net_raw+ep` writes it
 
 
 def write_tree(root: Path, files: Mapping[str, str]) -> Path:

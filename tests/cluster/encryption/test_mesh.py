@@ -18,6 +18,7 @@ from swarm.network.mesh import HOSTS, MeshPhase, address_in, held_generations, p
 from agent.network.layout import bridge_name
 from orchestrator.lab import hosts, wiring
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.hosts import drop_incoming, on
 from tests.support.labs.wire import (
     SECRET,
     Pair,
@@ -52,17 +53,6 @@ def pair(swarm: TestLab) -> Pair:
     found = Pair(swarm, "open", "w1", "w2")
     found.wait_connected()
     return found
-
-
-def on(lab: TestLab, host: str, *command: str) -> str:
-    return lab.swarmctl("lab", "exec", host, "--", *command)
-
-
-def drop_incoming(lab: TestLab, host: str, *matches: str) -> None:
-    """Acts as a provider's firewall, in the table `inet cloud`. Each call replaces the rules and their counters."""
-    rules = "".join(f"{match} counter drop; " for match in matches)
-    chain = f"chain input {{ type filter hook input priority 0; {rules}}};"
-    on(lab, host, "nft", f"add table inet cloud; flush table inet cloud; add table inet cloud {{ {chain} }}")
 
 
 def keys(lab: TestLab) -> dict[str, list[str]]:

@@ -1,7 +1,5 @@
 """Hosts behind NAT, and hosts with a private network for their tunnels. The swarm's firewall is on in all labs."""
 
-import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,65 +8,17 @@ from swarm.basics.names import AGENT_METRICS_PORT
 from swarm.network.mesh import port_of
 
 from orchestrator.lab.layout import HOME, HOME_ROUTER
-from orchestrator.lab.quickstart import BUSYBOX
 from tests.support.https.site import Site
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.hosts import isolate, join, run_in
+from tests.support.labs.secret_page import project, run_everywhere
 from tests.support.labs.wire import SECRET, Pair, capture, socket_in
 from tests.support.waiting import eventually
 
-DOCKERFILE = """FROM scratch
-COPY busybox /bin/busybox
-RUN ["/bin/busybox", "--install", "-s", "/bin"]
-COPY index.html /www/
-STOPSIGNAL SIGKILL
-CMD ["sh", "-c", "echo started; exec httpd -f -h /www"]
-"""
-STACK = """
-services:
-  web:
-    build: .
-    image: shop
-    x-domains: ["shop.localhost,port=80"]
-    deploy:
-      mode: global
-      placement: {constraints: [node.hostname != m1, node.hostname != w1]}
-      update_config: {monitor: 100ms}
-  db:
-    image: shop
-    volumes: ["data:/data"]
-    deploy:
-      update_config: {monitor: 100ms}
-volumes:
-  data:
-    x-copies: {count: 3, every: 2s}
-"""
 CLOSED_FIREWALL = """table inet filter {
  chain input { type filter hook input priority 0; policy drop; iif lo accept; ct state established,related accept; }
  chain forward { type filter hook forward priority 0; policy drop; }
 }"""
-
-
-def run_in(namespace: str, *command: str) -> None:
-    subprocess.run(["nsenter", f"--net=/run/netns/{namespace}", *command], check=True, timeout=30)
-
-
-def isolate(lab: TestLab) -> None:
-    """Removes the routes that lead out of the lab."""
-    for host in lab.layout.hosts:
-        run_in(host.router_namespace if host.behind_nat else host.namespace, "ip", "route", "flush", "exact", "0/0")
-
-
-def project(directory: Path, page: bytes = SECRET) -> str:
-    shutil.copy(BUSYBOX, directory / "busybox")
-    (directory / "Dockerfile").write_text(DOCKERFILE)
-    (directory / "index.html").write_bytes(page)
-    (directory / "compose.yaml").write_text(STACK)
-    return str(directory)
-
-
-def run_everywhere(lab: TestLab, directory: Path) -> None:
-    lab.swarmctl("image", "build", "-t", "shop", project(directory))
-    lab.swarmctl("service", "create", "--name=web", "--mode=global", "--network=default", "shop")
 
 
 def rules(lab: TestLab, host: str) -> str:
@@ -77,11 +27,6 @@ def rules(lab: TestLab, host: str) -> str:
 
 def connection(lab: TestLab, host: str) -> str:
     return " ".join(lab.swarmctl("node", "inspect", "--pretty", host).split())
-
-
-def join(lab: TestLab, host: str, *flags: str, role: str = "worker") -> subprocess.CompletedProcess[str]:
-    token = lab.swarmctl("swarm", "join-token", "--quiet", role).strip()
-    return lab.run("swarm", "join", "--token", token, *flags, lab.host("m1").address, node=host)
 
 
 def key_files(lab: TestLab) -> set[Path]:

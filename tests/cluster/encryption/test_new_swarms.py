@@ -9,10 +9,10 @@ import pytest
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import VXLAN_PORT, WIREGUARD_PORTS
 
-from tests.cluster.encryption.test_mesh import drop_incoming
-from tests.cluster.encryption.test_nat import isolate, join, run_everywhere
 from tests.support.lab import TestLab, temporary_lab
 from tests.support.labs.echo_calls import UDP, socket_on
+from tests.support.labs.hosts import drop_incoming, isolate, join
+from tests.support.labs.secret_page import run_everywhere
 from tests.support.labs.wire import Pair, capture
 
 

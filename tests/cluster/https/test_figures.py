@@ -17,10 +17,10 @@ from agent.host.processes import command_line
 from orchestrator.console.paths import dashboard_path, service_path
 from orchestrator.lab import hosts
 from orchestrator.lab.monitoring import IMPORT_FLAGS, PROGRAM, image_archive
-from tests.cluster.test_dashboard import opened
 from tests.support.https.lab import HttpsLab
 from tests.support.https.site import Site
 from tests.support.lab import TestLab, temporary_lab
+from tests.support.labs.dashboard import opened
 from tests.support.programs import program
 from tests.support.waiting import eventually
 

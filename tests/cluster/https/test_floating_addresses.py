@@ -12,10 +12,10 @@ import pytest
 from agent.host.processes import command_line
 from agent.proxy.floating.configuration import ANNOUNCEMENT_PERIOD
 from orchestrator.lab import hosts
-from tests.cluster.test_teams import member_of
 from tests.support.https.site import Site
 from tests.support.lab import TestLab, isolate, temporary_lab
 from tests.support.labs.echo_calls import connect, on
+from tests.support.labs.teams import member_of
 from tests.support.waiting import eventually
 
 NAMES = ("m1", "m2", "m3")

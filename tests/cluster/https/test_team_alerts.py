@@ -1,12 +1,7 @@
 """A member's service begins to crash. The member is told, and finds the cause on the dashboard."""
 
 import json
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
 
 from playwright.sync_api import expect, sync_playwright
 
@@ -15,30 +10,12 @@ from tests.support.chromium import CHROMIUM
 from tests.support.https.visitor import enable_console, invitation_link
 from tests.support.lab import temporary_lab
 from tests.support.laptop import Laptop
+from tests.support.monitoring.webhook import webhook
 from tests.support.waiting import eventually
 
 DOMAIN = "console.example.test"
 CRASH = "echo opening the queue; sleep 3; echo the queue is gone >&2; exit 3"
 TIMEOUT = 180  # seconds
-
-
-@contextmanager
-def webhook(address: str) -> Iterator[tuple[str, list[Any]]]:
-    """Its URL, and the messages that it got."""
-    messages: list[Any] = []
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            messages.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
-            self.send_response(204)
-            self.end_headers()
-
-    with ThreadingHTTPServer((address, 0), Handler) as server:
-        threading.Thread(target=server.serve_forever).start()
-        try:
-            yield f"http://{address}:{server.server_port}/hook", messages
-        finally:
-            server.shutdown()
 
 
 def test_a_member_hears_of_a_crash_and_finds_its_cause(tmp_path: Path) -> None:

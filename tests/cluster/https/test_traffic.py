@@ -6,9 +6,9 @@ import subprocess
 
 from playwright.sync_api import expect
 
-from tests.cluster.test_dashboard import TIMEOUT, opened
 from tests.support.https.lab import HttpsLab
 from tests.support.lab import SWARMCTL
+from tests.support.labs.dashboard import TIMEOUT, opened
 from tests.support.waiting import eventually
 
 

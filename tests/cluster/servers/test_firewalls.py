@@ -7,15 +7,13 @@ import pytest
 from swarm.network.mesh import HOSTS, address_in
 
 from tests.support.servers import Host, Site, servers
+from tests.support.servers.reachability import CLUSTER_PORTS, CONNECT, reached, soon
 from tests.support.servers.site import WEB, enable_firewall
-from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.cluster
 
-TIMEOUT = 120.0  # seconds
 TUNNEL_PORT = 7789
 INGRESS, HOST_MODE, STANDALONE = 8080, 8081, 8082
-CLUSTER_PORTS = (2377, 2378, 7946)
 PROXY_PORTS = (80, 443)
 # Suite, firewall, and the command that reloads it. The first two are managers.
 SERVERS = (
@@ -25,15 +23,6 @@ SERVERS = (
     ("trixie", "Docker", "systemctl restart docker; ufw allow 22/tcp; ufw --force enable"),
     ("bookworm", "nftables", "systemctl restart nftables"),
 )
-CONNECT = """
-import socket, sys
-from concurrent.futures import ThreadPoolExecutor
-def connects(target):
-    with socket.socket() as probe:
-        probe.settimeout(1)
-        return probe.connect_ex((target.split(":")[0], int(target.split(":")[1]))) == 0
-print(*(target for target, done in zip(sys.argv[1:], ThreadPoolExecutor(20).map(connects, sys.argv[1:])) if done))
-"""
 
 
 @pytest.fixture
@@ -51,15 +40,6 @@ def site() -> Iterator[Site]:
         made.each(prepare)
         made.laptop.run("setsid --fork python3 -m http.server 8000 </dev/null >/dev/null 2>&1")
         yield made
-
-
-def soon(check) -> None:
-    eventually(check, timeout=TIMEOUT, period=0.5)
-
-
-def reached(caller: Host, hosts: list[Host], ports: tuple[int, ...] = CLUSTER_PORTS) -> set[str]:
-    targets = " ".join(f"{host.name}:{port}" for host in hosts for port in ports)
-    return set(caller.run(f"python3 - {targets}", stdin=CONNECT).stdout.split())
 
 
 def join(site: Site, host: Host, role: str = "worker", **options):

@@ -1,7 +1,7 @@
 """Servers that cannot take part are refused with the true reason, before any change."""
 
-from tests.cluster.servers.test_setup import is_untouched, refusal
 from tests.support.servers import servers
+from tests.support.servers.setup_commands import is_untouched, refusal
 
 # It finishes once a caller waits for it, and its last step renames the host.
 CLOUD_INIT = """#!/bin/sh

@@ -9,13 +9,13 @@ from pathlib import Path
 from tests.support import like_macos
 from tests.support.nat import ONLY_SSH, one_to_one
 from tests.support.openssh import LOG_OUT
-from tests.support.servers import Host, Site, images, servers
+from tests.support.servers import Site, images, servers
 from tests.support.servers.host import execute
+from tests.support.servers.setup_commands import PASSWORD, is_untouched, on_terminal, refusal
 from tests.support.servers.site import WEB
 from tests.support.waiting import eventually
 
 EXAMPLE = Path(__file__).parents[3] / "compose-examples/first-site"
-PASSWORD = "it's $ecret"
 LABEL = "note=$(touch /tmp/ran) 'ü' \\n"
 SSH_CONFIG = """
 Host inner
@@ -25,24 +25,6 @@ Host inner
     ProxyJump root@server1
     RequestTTY force
     RemoteCommand tmux
-"""
-# Runs a command on a terminal. The first argument lists texts to wait for, and what to type then.
-TYPIST = """
-import json, os, pty, sys
-script, seen = json.loads(sys.argv[1]), ""
-pid, terminal = pty.fork()
-if not pid:
-    os.execvp(sys.argv[2], sys.argv[2:])
-try:
-    while data := os.read(terminal, 4096).decode(errors="replace"):
-        print(data.replace("\\r", ""), end="")
-        seen += data
-        if script and script[0][0] in seen:
-            seen = ""
-            os.write(terminal, script.pop(0)[1].encode())
-except OSError:
-    pass
-print("exit", os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
 """
 # Stands before a program in PATH, and records its arguments.
 RECORDER = '#!/bin/sh\nprintf "%s\\n" "$*" >>/var/tmp/arguments\nexec /usr/bin/${0##*/} "$@"\n'
@@ -67,23 +49,6 @@ BUSYBOX = (
 PACKAGES = ["--package", "ours.deb"]  # test_journey.py lets the laptop build it
 INIT = ["swarm", "init", "--ssh", "root@server1", "--ssh", "inner", "--name", "shop", "--label-add", LABEL, *PACKAGES]
 SUDO = ("Password for sudo on inner", f"{PASSWORD}\n")
-
-
-def on_terminal(laptop: Host, words: list[str], *script: tuple[str, str]) -> str:
-    command = ["python3", "-c", TYPIST, json.dumps(script), "swarmctl", *words]
-    shown = laptop.run(shlex.join(command), timeout=500).stdout
-    print(shown)
-    return shown
-
-
-def refusal(laptop: Host, *words: str) -> str:
-    done = laptop.run(shlex.join(["setsid", "--wait", "swarmctl", *words]), check=False)
-    assert done.returncode not in (0, 1), done
-    return done.stderr
-
-
-def is_untouched(host: Host) -> bool:
-    return not host.run("ls -d /usr/lib/swarmctl /var/lib/swarm /var/tmp/swarmctl.*", check=False).stdout
 
 
 @contextmanager

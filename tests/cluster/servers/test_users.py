@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.cluster.servers.test_firewalls import reached, soon
 from tests.support.servers import servers
+from tests.support.servers.reachability import reached, soon
 
 pytestmark = pytest.mark.cluster
 

@@ -25,11 +25,11 @@ from orchestrator.console.access.managers import ManagerEndpoints
 from orchestrator.console.guard import Guard
 from orchestrator.console.site import UserSite
 from tests.support.chromium import CHROMIUM
+from tests.support.cli.releases import COMPOSE, SECOND, Swarm, swarm
+from tests.support.console.changes import STALE, content_of_key, image, prepare, sites
 from tests.support.managers.certificates import TestAuthority
 from tests.support.managers.two_managers import Swarm as RealSwarm
 from tests.support.managers.two_managers import two_managers
-from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm, swarm
-from tests.unit.orchestrator.console.test_confirmations import STALE, content_of_key, image, prepare, sites
 
 __all__ = ["sites", "swarm"]
 pytestmark = pytest.mark.slow

@@ -19,7 +19,7 @@ from swarm.v1.types_pb2 import Cluster
 from orchestrator.core.store import Create, Store
 from orchestrator.features.delivery.sources import repository
 from orchestrator.features.delivery.sources.workspace import SourceWorkspace
-from tests.integration.orchestrator.test_polling import within
+from tests.support.stacks.checkouts import within
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]
 

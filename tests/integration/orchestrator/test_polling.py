@@ -2,7 +2,6 @@
 
 import asyncio
 import io
-import os
 import random
 import subprocess
 import tarfile
@@ -20,10 +19,10 @@ from swarm.v1.types_pb2 import Cluster
 from orchestrator.core.store import Create, Store
 from orchestrator.features.delivery.sources import workspace
 from orchestrator.features.delivery.sources.confined import limits
-from orchestrator.features.delivery.sources.container import WORKSPACE_ON_HOST
 from orchestrator.features.delivery.sources.repository import Polled, poll
 from orchestrator.features.delivery.sources.workspace import SourceWorkspace
 from tests.support.gitea import PASSWORD, USER, Gitea, Repository, gitea
+from tests.support.stacks.checkouts import within
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]
 
@@ -56,12 +55,6 @@ async def polled(
                     if each.isfile() and "/." not in each.name and (file := tar.extractfile(each)):
                         files[each.name.removeprefix("./")] = file.read()
     return result, files
-
-
-def within(kept: SourceWorkspace, script: str) -> bytes:
-    """Runs it in the checkout."""
-    entering = ["nsenter", f"--mount=/proc/{os.getpid()}/fd/{kept.namespace}"]
-    return subprocess.check_output([*entering, "sh", "-ec", f"cd {WORKSPACE_ON_HOST}/files; {script}"], timeout=60)
 
 
 async def test_submodules_and_lfs_files_are_fetched(server: Gitea, tmp_path: Path) -> None:

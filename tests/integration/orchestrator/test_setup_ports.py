@@ -16,8 +16,8 @@ from orchestrator.servers.setup import ports
 from orchestrator.servers.setup.checks import JoinedSwarm
 from orchestrator.servers.setup.wishes import Wish
 from tests.support.nat import ONLY_SSH
+from tests.support.servers.setup_facts import host
 from tests.support.servers.site import NFTABLES
-from tests.unit.orchestrator.servers.setup.test_plan import host
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]
 

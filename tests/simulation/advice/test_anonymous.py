@@ -4,10 +4,9 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.features.findings.storage.waits import explain_wait
-from tests.simulation.advice.test_waiting_slots import PATH, WAITS, write
-from tests.simulation.volumes.test_anonymous import start_first
 from tests.support.simulations.advice.cases import Advice, advised, change, follows, found, opened
-from tests.support.simulations.volumes.anonymous_world import AnonymousWorld
+from tests.support.simulations.advice.waiting_slots import PATH, WAITS, write
+from tests.support.simulations.volumes.anonymous_world import AnonymousWorld, start_first
 
 
 @follows("service:stops-first")

@@ -1,26 +1,18 @@
 """The advice, the forecast and the backups for services that replicate their own data."""
 
-from collections.abc import Iterator
-from pathlib import Path
-
 import pytest
-import yaml
 from swarm.basics.clock import timestamp
-from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import RestoreStackRequest
 
 from orchestrator.api.restores.plan import plan_restore
-from orchestrator.cli import main as program
-from orchestrator.core.store import kinds
 from orchestrator.core.volumes.backups.sets import backup_groups
-from orchestrator.features.findings.storage.waits import explain_wait
 from orchestrator.features.forecast.maintenance import maintenance_of
-from tests.support.simulations.advice.cases import Advice, advised, change, follows, found, lose, opened
-from tests.support.simulations.advice.command_line import CommandLine
+from tests.support.simulations.advice.cases import Advice, advised, change, follows, found, lose
+from tests.support.simulations.advice.user import BACKUPS, User, user
 from tests.support.simulations.control_plane.forecasts import managers
-from tests.support.simulations.control_plane.stacks import StackWorld
 
-BACKUPS = {"x-backups": {"to": "/backups", "secret": "vault"}}
+__all__ = ["user"]
+
 FAILOVER = {"x-copies": {"count": 1, "failover": "1m"}}
 LABEL = {"swarm.quorum": "db"}
 HARMFUL = ("--failover", "volume restore", "stack restore", "restored volume", "keep them on one node")
@@ -47,51 +39,6 @@ def three_services(labels: dict[str, str] = LABEL, **volume: object) -> dict:
         "services": {f"db{number}": service(number) for number in (1, 2, 3)},
         "volumes": {f"data{number}": dict(volume) for number in (1, 2, 3)},
     }
-
-
-class User:
-    def __init__(self, terminal: CommandLine, capsys: pytest.CaptureFixture[str]) -> None:
-        self.terminal, self.world, self._capsys = terminal, terminal.world, capsys
-
-    def says(self, line: str) -> str:
-        """The output of a command that succeeds, on one line."""
-        self._capsys.readouterr()
-        self.terminal.enter(f"swarmctl {line}")
-        return " ".join("".join(self._capsys.readouterr()).split())
-
-    def refusal(self, line: str) -> str:
-        self._capsys.readouterr()
-        assert program.run(["--host", self.terminal.host, *line.split()])
-        return " ".join(self._capsys.readouterr().err.split())
-
-    def write(self, files: dict) -> None:
-        Path("compose.yaml").write_text(yaml.safe_dump(files))
-
-    def deploy(self, files: dict) -> str:
-        self.write(files)
-        shown = self.says("stack deploy --detach shop")
-        self.world.run(30)
-        return shown
-
-    def hosts(self) -> list[str]:
-        """Of the members."""
-        return [task.node_id for each in self.world.snapshot.services for task in self.world.serving(each.id)]
-
-    def volumes(self) -> dict[str, types.Volume]:
-        return {each.spec.name: each for each in self.world.snapshot.table(kinds.VOLUME)}
-
-    def all_advice(self) -> str:
-        """That of `status`, and that of the waiting tasks."""
-        findings, snapshot = (each.advice for each in self.terminal.findings()), self.world.snapshot
-        return " ".join((*findings, *(explain_wait(snapshot, task) for task in snapshot.tasks)))
-
-
-@pytest.fixture
-def user(capsys: pytest.CaptureFixture[str]) -> Iterator[User]:
-    Path("password").write_text("RESTIC_PASSWORD=x")
-    with opened(StackWorld(1, nodes=5)) as terminal:
-        terminal.enter("swarmctl secret create vault password")
-        yield User(terminal, capsys)
 
 
 def report_volumes(user: User) -> None:

@@ -3,9 +3,9 @@
 import pytest
 
 from orchestrator.core.controllers import core
-from tests.simulation.control_plane.test_faults import raising
-from tests.simulation.control_plane.test_scenarios import image
 from tests.support.simulations.advice.cases import advised, follows, opened, start, swarm
+from tests.support.simulations.control_plane.actions import raising
+from tests.support.simulations.control_plane.specs import image
 from tests.support.simulations.control_plane.world import service_spec
 
 

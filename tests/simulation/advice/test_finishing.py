@@ -11,11 +11,11 @@ from orchestrator.cli.commands.maintenance import drain, reboot
 from orchestrator.core.controllers.drains import drained_tasks
 from orchestrator.servers.maintenance import boots, reboots, waiting
 from orchestrator.servers.maintenance.finishing import Finishing, cut_short, plan_notes
-from tests.simulation.control_plane.test_finishing_workers import GRACE, Setting, Workers, stop_first, with_data
-from tests.simulation.control_plane.test_maintenance import state
 from tests.support.simulations.advice import command_line
 from tests.support.simulations.advice.cases import Advice, found, opened
 from tests.support.simulations.advice.command_line import CommandLine
+from tests.support.simulations.control_plane.observations import state
+from tests.support.simulations.control_plane.workers import GRACE, Setting, Workers, stop_first, with_data
 
 
 def is_global(spec: types.ServiceSpec) -> None:

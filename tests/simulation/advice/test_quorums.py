@@ -3,8 +3,8 @@
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from tests.simulation.control_plane.test_scenarios import image
 from tests.support.simulations.advice.cases import Case, case, cases_of, check, lose, start, swarm
+from tests.support.simulations.control_plane.specs import image
 from tests.support.simulations.control_plane.world import World, service_spec
 
 

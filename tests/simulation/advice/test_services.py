@@ -12,9 +12,6 @@ from swarm.v1.teams_pb2 import Team
 
 from orchestrator.core.services.update_defaults import effective_update
 from orchestrator.core.store import Create
-from tests.simulation.control_plane.test_expected_tasks import exit_with_0, on_failure
-from tests.simulation.control_plane.test_renamed_hosts import rename
-from tests.simulation.control_plane.test_scenarios import image
 from tests.support.simulations.advice.cases import (
     HOSTILE,
     Case,
@@ -30,9 +27,11 @@ from tests.support.simulations.advice.cases import (
     swarm,
     with_volume,
 )
+from tests.support.simulations.control_plane.actions import exit_with_0, rename
 from tests.support.simulations.control_plane.databases import DataWorld, forum
 from tests.support.simulations.control_plane.health import findings_of
 from tests.support.simulations.control_plane.releases import ReleaseWorld, routed_spec
+from tests.support.simulations.control_plane.specs import image, on_failure
 from tests.support.simulations.control_plane.stacks import StackWorld
 from tests.support.simulations.control_plane.world import World, pausing, service_spec
 

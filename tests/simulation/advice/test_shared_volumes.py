@@ -4,8 +4,8 @@ import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.names import DATABASE_LABEL
 
-from tests.simulation.control_plane.test_shared_storage import writer
 from tests.support.simulations.advice.cases import Case, case, cases_of, change, check, lose, start, swarm, with_volume
+from tests.support.simulations.control_plane.specs import writer
 from tests.support.simulations.control_plane.world import World, service_spec
 
 

@@ -10,11 +10,11 @@ from swarm.v1.sources_pb2 import Source
 from swarm.v1.types_pb2 import Task
 
 from orchestrator.stacks.model import Stack
-from tests.simulation.control_plane.test_requests import RequestWorld, files
 from tests.support.managers.api import DIGEST
 from tests.support.simulations.advice.cases import advised, follows, opened
 from tests.support.simulations.advice.command_line import CommandLine
 from tests.support.simulations.control_plane.repository import Repository
+from tests.support.simulations.control_plane.requests import RequestWorld, files
 from tests.support.supervision import StrictSupervisor
 
 pytestmark = pytest.mark.slow

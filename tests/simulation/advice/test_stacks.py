@@ -8,9 +8,9 @@ from swarm.basics.errors import FailedPrecondition
 
 from orchestrator.features.delivery.clones.stages import checks_of
 from orchestrator.stacks.handover import interim
-from tests.simulation.control_plane.test_requests import RequestWorld, files
 from tests.support.simulations.advice.cases import advised, follows, found, opened
 from tests.support.simulations.control_plane.repository import Repository
+from tests.support.simulations.control_plane.requests import RequestWorld, files
 
 pytestmark = pytest.mark.slow
 COMPOSE = """\

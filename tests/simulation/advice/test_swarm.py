@@ -14,7 +14,6 @@ from swarm.v1.teams_pb2 import Team
 
 from agent.tasks.team_limits import NEARLY_FULL
 from orchestrator.core.store import Create, Update, copy_of
-from tests.simulation.control_plane.test_new_defaults import drop_defaults, migrate
 from tests.support.simulations.advice.cases import (
     Case,
     advised,
@@ -30,6 +29,7 @@ from tests.support.simulations.advice.cases import (
     with_volume,
 )
 from tests.support.simulations.control_plane.mesh_agents import MeshWorld
+from tests.support.simulations.control_plane.migration import drop_defaults, migrate
 from tests.support.simulations.control_plane.releases import routed_spec
 from tests.support.simulations.control_plane.stacks import StackWorld
 from tests.support.simulations.control_plane.world import World, service_spec

@@ -10,7 +10,6 @@ from swarm.v1.node_pb2 import RemoveNodeVolumeRequest
 
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.findings.storage.volumes import interval_warnings, other_contents_findings
-from tests.simulation.volumes.test_sets import Shop
 from tests.support.simulations.advice.cases import (
     HOSTILE,
     Case,
@@ -26,6 +25,7 @@ from tests.support.simulations.advice.cases import (
 )
 from tests.support.simulations.control_plane.copying import CopyingWorld
 from tests.support.simulations.control_plane.world import World, service_spec
+from tests.support.simulations.volumes.shop import Shop
 
 
 def copied() -> CopyingWorld:

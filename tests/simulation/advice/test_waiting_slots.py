@@ -15,11 +15,9 @@ from orchestrator.core.volumes.directories import directories_on
 from orchestrator.stacks.states import has_served
 from tests.support.simulations.advice.cases import Advice, change, found, lose, opened, start, with_volume
 from tests.support.simulations.advice.command_line import CommandLine
+from tests.support.simulations.advice.waiting_slots import PATH, WAITS, write
 from tests.support.simulations.control_plane.stacks import StackWorld
 from tests.support.simulations.control_plane.world import World, service_spec
-
-WAITS = "service:waits-for-data"
-PATH = "/srv/pg"
 
 
 @pytest.fixture
@@ -45,15 +43,6 @@ def report(world: World, node_id: str, name: str, *, empty: bool = False) -> Non
 def with_directory(spec: types.ServiceSpec) -> types.ServiceSpec:
     spec.task.container.mounts.add(type=types.MOUNT_TYPE_BIND, source=PATH, target="/data")
     return spec
-
-
-def write(world: World, service_id: str) -> None:
-    """Each task changes a file in its directory."""
-    for task in world.serving(service_id):
-        agent = world.agents[task.node_id]
-        agent.tasks[task.id].changed_directories[:] = [PATH]
-        world.report(agent, task.id, agent.tasks[task.id])
-    world.run(1)
 
 
 def database(world: World, kind: str, replicas: int = 1) -> tuple[str, dict[int, str]]:

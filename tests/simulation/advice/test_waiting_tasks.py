@@ -1,7 +1,5 @@
 """A waiting task stores only why it waits. Its advice comes from the current state, and names whose data is at risk."""
 
-# ruff: noqa: F811
-
 from pathlib import Path
 
 import pytest
@@ -10,8 +8,10 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.progress import MAX_PROBLEM, TaskCounts
 from orchestrator.core.store import SetTaskStatus, copy_of
 from orchestrator.features.findings.storage.waits import advise_task
-from tests.simulation.advice.test_clusters import BACKUPS, User, user  # noqa: F401
 from tests.support.simulations.advice.cases import Advice, change, found, lose
+from tests.support.simulations.advice.user import BACKUPS, User, user
+
+__all__ = ["user"]
 
 pytestmark = pytest.mark.slow
 

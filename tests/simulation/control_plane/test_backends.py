@@ -8,7 +8,6 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.progress import measure
 from orchestrator.core.services.update_defaults import DEFAULT_MONITOR
-from tests.simulation.control_plane.test_scenarios import image
 from tests.support.simulations.control_plane.backends import (
     PORTS,
     BackendWorld,
@@ -17,6 +16,7 @@ from tests.support.simulations.control_plane.backends import (
     play_good_release,
     system,
 )
+from tests.support.simulations.control_plane.specs import image
 
 UNCHANGED = {name: {"v1"} for name in PORTS}
 

@@ -20,9 +20,10 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.progress import TaskCounts, measure_canary
 from orchestrator.features.findings.workloads.services import service_findings
-from tests.simulation.control_plane.test_scenarios import current_images, image, status
-from tests.simulation.control_plane.test_seeds import SEEDS
+from tests.support.simulations.control_plane.observations import current_images, status
 from tests.support.simulations.control_plane.releases import ReleaseWorld, routed_spec
+from tests.support.simulations.control_plane.seeds import SEEDS
+from tests.support.simulations.control_plane.specs import image
 from tests.support.simulations.control_plane.world import service_spec
 
 

@@ -25,7 +25,7 @@ from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.project_files import Deployed
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
-from tests.simulation.control_plane.test_clones import CloneWorld
+from tests.support.simulations.control_plane.clones import CloneWorld
 
 MEMBERS = """
 name: %s

@@ -4,35 +4,18 @@ import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.names import DISK_FILLING, DISK_FULL
 from swarm.rules.feature_levels import CLEANUP_LABEL
-from swarm.v1 import stacks_pb2 as stacks
 
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings.stacks.clones import without_alerts_of_clones
 from orchestrator.features.findings.stacks.releases import release_findings
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.model import Stack
-from orchestrator.stacks.states import has_served
-from tests.simulation.control_plane.test_clones import CloneWorld, with_database
+from tests.support.simulations.control_plane.clones import CloneWorld, preview, release, serving, with_database
 
 
 @pytest.fixture
 def world() -> CloneWorld:
     return CloneWorld(1)
-
-
-def release(world: CloneWorld, stack: Stack) -> None:
-    world.submit(stack)
-    world.run(60)
-    assert has_served(world.releases[-1]), world.releases[-1]
-
-
-def preview(world: CloneWorld, stack: Stack, name: str = "pr") -> None:
-    world.submit(stack, name, copy=stacks.StackCopy(source="shop"))
-    world.run(30)
-
-
-def serving(world: CloneWorld, *names: str) -> list[int]:
-    return [len(world.serving(world.snapshot.services.by_name(name).id)) for name in names]
 
 
 @pytest.mark.slow

@@ -6,8 +6,7 @@ from swarm.basics.errors import FailedPrecondition
 from orchestrator.core.store import Update, copy_of
 from orchestrator.docker.service_spec import shown_spec
 from orchestrator.docker.swarm_objects import previous_spec
-from tests.simulation.control_plane.test_own_changes import ask, update
-from tests.simulation.control_plane.test_requests import RequestWorld
+from tests.support.simulations.control_plane.requests import RequestWorld, ask, update
 from tests.support.simulations.control_plane.stacks import version_of
 
 pytestmark = pytest.mark.slow

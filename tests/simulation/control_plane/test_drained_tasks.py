@@ -4,8 +4,8 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.drains import drained_tasks
-from tests.simulation.control_plane.test_forecast import predicted
-from tests.simulation.control_plane.test_shutdowns import announce
+from tests.support.simulations.control_plane.actions import announce
+from tests.support.simulations.control_plane.forecasts import predicted
 from tests.support.simulations.control_plane.health import findings_of
 from tests.support.simulations.control_plane.world import World, service_spec
 

@@ -12,31 +12,19 @@ from orchestrator.core.controllers.progress import TaskCounts, measure
 from orchestrator.core.services.changes import create_service, update_service
 from orchestrator.core.store import Update, copy_of
 from tests.support.simulations.advice.cases import start, swarm
+from tests.support.simulations.control_plane.actions import exit_with_0
 from tests.support.simulations.control_plane.health import findings_of, metrics_of
+from tests.support.simulations.control_plane.specs import on_failure
 from tests.support.simulations.control_plane.stacks import StackWorld, shop
 from tests.support.simulations.control_plane.world import World, service_spec
 
 EDGE = "node.labels.edge==true"
 
 
-def on_failure(replicas: int = 1) -> types.ServiceSpec:
-    spec = service_spec(replicas)
-    spec.task.restart.condition = types.RESTART_CONDITION_ON_FAILURE
-    return spec
-
-
 def everywhere(*constraints: str) -> types.ServiceSpec:
     return types.ServiceSpec(
         mode={"global": {}}, task={"container": {"image": "good"}, "placement": {"constraints": constraints}}
     )
-
-
-def exit_with_0(world: World, service_id: str, *ports: int) -> World:
-    task = world.serving(service_id)[0]
-    world.agents[task.node_id].tasks[task.id].open_ports[:] = ports
-    world._end(world.agents[task.node_id], task.id, types.TASK_STATE_COMPLETE, "")
-    world.run(10)
-    return world
 
 
 def set_edge(world: World, node_id: str, value: str) -> None:

@@ -15,25 +15,12 @@ from orchestrator.core.scheduler.assignment import Assigner
 from orchestrator.core.store import Create, Decision
 from orchestrator.core.store.faults import Faults
 from orchestrator.features.findings.cluster.faults import fault_findings
-from tests.simulation.control_plane.test_pods import deployed
+from tests.support.simulations.control_plane.actions import raising
 from tests.support.simulations.control_plane.copying import CopyingWorld
-from tests.support.simulations.control_plane.pods import pod
+from tests.support.simulations.control_plane.pods import deployed, pod
 from tests.support.simulations.control_plane.world import World, service_spec
 
 Breaks = Callable[[pytest.MonkeyPatch, str], None]
-
-
-def raising(patch: pytest.MonkeyPatch, owner: Any, name: str, if_: Callable[..., bool]) -> None:
-    """The function raises after it has done its work, so it leaves the most behind."""
-    real = getattr(owner, name)
-
-    def broken(*arguments: Any, **options: Any) -> Any:
-        result = real(*arguments, **options)
-        if if_(*arguments):
-            raise KeyError("a bug")
-        return result
-
-    patch.setattr(owner, name, broken)
 
 
 def controller(patch: pytest.MonkeyPatch, bad: str) -> None:

@@ -8,11 +8,11 @@ from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.dispatcher.leader.fitness import RECOVERY, RELAPSE_RECOVERY, Fitness
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings import Observed, all_findings
+from tests.support.managers.dispatcher_worlds import complete
 from tests.support.simulations.control_plane.copying import CopyingWorld
 from tests.support.simulations.control_plane.fitness import Hosts
 from tests.support.simulations.control_plane.forecasts import predicted
 from tests.support.simulations.control_plane.world import World, service_spec
-from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import complete
 
 SEEDS = pytest.mark.parametrize("seed", range(10))
 

@@ -8,8 +8,8 @@ from orchestrator.core.controllers.losses import FLAP_THRESHOLD, MAX_REPLACEMENT
 from orchestrator.core.controllers.outages import JOB_WAIT, SILENT_NODE_WAIT
 from orchestrator.core.controllers.progress import measure
 from orchestrator.core.store.states import is_live
-from tests.simulation.control_plane.test_jobs import global_job, job
 from tests.support.simulations.control_plane.copying import CopyingWorld
+from tests.support.simulations.control_plane.specs import global_job, job
 from tests.support.simulations.control_plane.world import DOWN_AFTER, Agent, World, service_spec
 
 START = 15.0  # seconds

@@ -22,9 +22,8 @@ from orchestrator.core.queries.restarts import exited_by_itself
 from orchestrator.features.findings.finding import Key, key_of
 from orchestrator.features.notifications.notifier import CHECK_INTERVAL
 from orchestrator.features.notifications.settling import DEBOUNCE_DELAY, Debouncer, problems_to_report
-from tests.simulation.control_plane.test_seeds import SEEDS
-from tests.simulation.control_plane.test_status import Site
-from tests.support.simulations.control_plane.health import LOOPS, TEAM, Crashing, findings_of, metrics_of
+from tests.support.simulations.control_plane.health import LOOPS, TEAM, Crashing, Site, findings_of, metrics_of
+from tests.support.simulations.control_plane.seeds import SEEDS
 from tests.support.simulations.control_plane.world import World, service_spec
 
 pytestmark = pytest.mark.slow

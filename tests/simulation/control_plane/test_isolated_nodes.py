@@ -13,7 +13,7 @@ from orchestrator.core.queries.clones import closed_egress
 from orchestrator.core.services.resuming import restart_updates_after_isolation
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings.stacks.unfinished import unfinished_findings
-from tests.simulation.control_plane.test_jobs import job
+from tests.support.simulations.control_plane.specs import job
 from tests.support.simulations.control_plane.stacks import StackWorld, shop
 from tests.support.simulations.control_plane.world import World, service_spec
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from swarm.basics.clock import duration, seconds_of
+from swarm.basics.clock import seconds_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -13,6 +13,7 @@ from orchestrator.core.controllers.modes import jobs
 from orchestrator.core.controllers.preview import Preview, preview
 from orchestrator.core.controllers.progress import TaskCounts, measure
 from orchestrator.core.store import Snapshot, copy_of
+from tests.support.simulations.control_plane.specs import global_job, job
 from tests.support.simulations.control_plane.world import World
 
 MINUTE = 60.0
@@ -21,24 +22,6 @@ ALLOW, FORBID, REPLACE = (
     types.CONCURRENCY_POLICY_FORBID,
     types.CONCURRENCY_POLICY_REPLACE,
 )
-
-
-def job(
-    completions: int = 1, at_once: int = 0, cron: str = "", catch_up: float = 0.0, policy: Any = 0
-) -> types.ServiceSpec:
-    spec = types.ServiceSpec()
-    spec.mode.replicated_job.total_completions = completions
-    spec.mode.replicated_job.max_concurrent = at_once
-    spec.task.container.image = "good"
-    if cron:
-        spec.schedule.CopyFrom(types.Schedule(cron=cron, catch_up=duration(catch_up), concurrency=policy))
-    return spec
-
-
-def global_job() -> types.ServiceSpec:
-    spec = job()
-    spec.mode.global_job.SetInParent()
-    return spec
 
 
 def force(spec: types.ServiceSpec) -> None:

@@ -20,8 +20,9 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.pace import VERDICT_TIMEOUT
 from orchestrator.core.services.update_defaults import DEFAULT_MONITOR
-from tests.simulation.control_plane.test_scenarios import current_images, image, status
+from tests.support.simulations.control_plane.observations import current_images, status
 from tests.support.simulations.control_plane.releases import ReleaseWorld, routed_spec
+from tests.support.simulations.control_plane.specs import image
 from tests.support.simulations.control_plane.world import pausing, service_spec
 
 ORDERS = pytest.mark.parametrize("order", [UPDATE_ORDER_STOP_FIRST, UPDATE_ORDER_START_FIRST])

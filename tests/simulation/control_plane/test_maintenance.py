@@ -6,25 +6,17 @@ from unittest.mock import Mock
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
-from swarm.v1.overview_pb2 import Maintenance
 
 from orchestrator.core.controllers.slots import DRAIN_GRACE_PERIOD
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from orchestrator.features.forecast.maintenance import maintenance_of
-from tests.simulation.control_plane.test_serving import Members
-from tests.simulation.control_plane.test_shutdowns import announce
+from tests.support.simulations.control_plane.actions import announce, drain
 from tests.support.simulations.control_plane.copying import CopyingWorld
 from tests.support.simulations.control_plane.forecasts import managers, predicted
 from tests.support.simulations.control_plane.health import findings_of
+from tests.support.simulations.control_plane.members import Members
+from tests.support.simulations.control_plane.observations import state
 from tests.support.simulations.control_plane.world import World, service_spec
-
-
-def state(world: World, node_id: str) -> Maintenance:
-    return maintenance_of(world.snapshot, world.snapshot.nodes[node_id], managers(), world.now)
-
-
-def drain(world: World, node_id: str) -> None:
-    world.set_availability(node_id, types.AVAILABILITY_DRAIN)
 
 
 def send_ahead(world: World) -> None:

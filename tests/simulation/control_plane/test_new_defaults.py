@@ -4,33 +4,14 @@ import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.names import DISK_FULL
 from swarm.rules.feature_levels import CLEANUP_DELAY
-from swarm.v1.types_pb2 import ClusterSpec
 
 from orchestrator.core.store import Update, copy_of, kinds
 from orchestrator.features.findings.cluster.cleanup import cleanup_findings
-from orchestrator.manager.bootstrap import with_defaults
-from orchestrator.manager.migration.requests import migrate_requests, stack_names
-from orchestrator.manager.migration.settings import begin_cleanup, migrate_cluster
-from orchestrator.manager.migration.statuses import migrate_statuses
-from tests.simulation.control_plane.test_clones import CloneWorld, with_database
-from tests.simulation.control_plane.test_clones_yield import preview, release, serving
-from tests.support.simulations.control_plane.world import World
+from orchestrator.manager.migration.settings import begin_cleanup
+from tests.support.simulations.control_plane.clones import CloneWorld, preview, release, serving, with_database
+from tests.support.simulations.control_plane.migration import drop_defaults, migrate
 
 pytestmark = pytest.mark.slow
-
-
-def drop_defaults(world: World) -> None:
-    cluster = copy_of(world.snapshot.cluster)
-    cluster.feature_level = 10
-    for field, _ in with_defaults(ClusterSpec()).ListFields():
-        cluster.spec.ClearField(field.name)
-    world._api([Update(cluster)])
-
-
-def migrate(world: World) -> None:
-    world._api([*migrate_cluster(world.snapshot, world.now), *migrate_statuses(world.snapshot)])
-    for name in stack_names(world.snapshot):
-        world._api(migrate_requests(world.snapshot, name, world.now, world.new_id))
 
 
 def with_preview() -> CloneWorld:

@@ -9,8 +9,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.preview import preview
 from orchestrator.core.store.states import is_healthy, is_live
 from orchestrator.stacks.model import Stack
-from tests.simulation.control_plane.test_pods import deployed, release, watch
-from tests.support.simulations.control_plane.pods import PodWorld, pod
+from tests.support.simulations.control_plane.pods import PodWorld, deployed, pod, release, watch
 from tests.support.simulations.control_plane.stacks import version_of
 
 

@@ -4,10 +4,9 @@ import pytest
 from swarm.basics.packing import packed
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import UpdateObjectRequest, UpdateServiceRequest
+from swarm.v1.control_pb2 import UpdateObjectRequest
 from swarm.v1.stacks_pb2 import RehearsalSpec
 
-from orchestrator.api.services.requests import change_service
 from orchestrator.core.objects.plain import update_object
 from orchestrator.core.services.edits import KEPT_EDITS, note_failure
 from orchestrator.core.store import copy_of, kinds
@@ -16,8 +15,8 @@ from orchestrator.features.delivery.requests.approval import approve
 from orchestrator.features.delivery.requests.rollbacks import roll_back
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.stacks.states import has_served
-from tests.simulation.control_plane.test_requests import RequestWorld, files
 from tests.support.simulations.control_plane.databases import DataWorld, forum
+from tests.support.simulations.control_plane.requests import RequestWorld, ask, failing_late, files, update
 from tests.support.simulations.control_plane.stacks import version_of
 
 pytestmark = pytest.mark.slow
@@ -35,24 +34,6 @@ def world() -> RequestWorld:
     return made
 
 
-def update(world, key: str, *variables: str, user: str = "bob", replicas: int = 0) -> int:
-    """Returns the service's version. It also gives the service the newest secrets."""
-    service = copy_of(world.service(key))
-    container = service.spec.task.container
-    container.env[:] = {entry.partition("=")[0]: entry for entry in (*container.env, *variables)}.values()
-    for secret in container.secrets:
-        secret.id = ""
-    if replicas:
-        service.spec.mode.replicated.replicas = replicas
-    ask(world, key, user, spec=service.spec, version=service.meta.version)
-    return world.service(key).meta.version
-
-
-def ask(world, key: str, user: str, **fields) -> None:
-    request = UpdateServiceRequest(reference=world.service(key).id, **fields)
-    world._api(change_service(world.snapshot, request, world.now, ids=world.new_id, user=user).changes)
-
-
 def rotate(world, key: str) -> None:
     secret = copy_of(world.snapshot.table(kinds.SECRET).by_name("shop_key"))
     secret.spec.data = b"fresh"
@@ -63,14 +44,6 @@ def rotate(world, key: str) -> None:
 
 def variables(world, key: str) -> list[str]:
     return list(world.service(key).spec.task.container.env)
-
-
-def failing_late(world, action=types.FAILURE_ACTION_ROLLBACK):
-    """Only web changes, and it fails after 40 s."""
-    world.crashing_images["late"] = 40.0
-    stack = files("B", web="late")
-    stack.services[1].update.monitor.seconds, stack.services[1].update.failure_action = 60, action
-    return stack
 
 
 def behind_migration(world):

@@ -1,6 +1,5 @@
 """A service and its sidecars are placed, replaced and judged as one unit."""
 
-from collections.abc import Callable
 from itertools import count
 from typing import Any
 
@@ -11,36 +10,10 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.store import SetTaskStatus, Update, copy_of
 from orchestrator.core.store.states import is_live
 from orchestrator.stacks.model import Stack
-from tests.support.simulations.control_plane.pods import PodWorld, pod
+from tests.support.simulations.control_plane.pods import PodWorld, deployed, pod, release, watch
 
 START_FIRST, STOP_FIRST = types.UPDATE_ORDER_START_FIRST, types.UPDATE_ORDER_STOP_FIRST
 ORDERS = pytest.mark.parametrize("order", [START_FIRST, STOP_FIRST], ids=["start-first", "stop-first"])
-
-
-def deployed(stack: Stack, seed: int = 1, **options: Any) -> PodWorld:
-    world = PodWorld(seed, **options)
-    release(world, stack)
-    return world
-
-
-def release(world: PodWorld, stack: Stack, state: Any = stacks.RELEASE_STATE_SERVED) -> stacks.Release:
-    id_ = world.deploy(stack).id
-    world.finish()
-    found = next(each for each in world.releases if each.id == id_)
-    assert found.state == state, found
-    return found
-
-
-def watch(world: PodWorld, look: Callable[[], Any]) -> list[Any]:
-    """What `look` returns from now on, ten times a second."""
-    seen = []
-
-    def again() -> None:
-        seen.append(look())
-        world.after(0.1, again)
-
-    again()
-    return seen
 
 
 def live(world: PodWorld) -> set[str]:

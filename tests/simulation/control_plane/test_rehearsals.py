@@ -15,7 +15,7 @@ from orchestrator.features.delivery.clones.rehearsals import describe_progress
 from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
-from tests.simulation.control_plane.test_clones import CloneWorld, with_database
+from tests.support.simulations.control_plane.clones import CloneWorld, with_database
 from tests.support.simulations.control_plane.stacks import version_of
 from tests.support.simulations.control_plane.world import Agent
 

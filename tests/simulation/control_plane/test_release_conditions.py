@@ -17,7 +17,7 @@ from orchestrator.core.controllers.scaling import may_scale
 from orchestrator.core.store import Update, copy_of
 from orchestrator.core.store.states import is_ended, is_serving
 from orchestrator.stacks.model import Stack
-from tests.simulation.control_plane.test_scenarios import image
+from tests.support.simulations.control_plane.specs import image
 from tests.support.simulations.control_plane.stacks import OWN, StackWorld, version_of
 from tests.support.simulations.control_plane.world import service_spec
 

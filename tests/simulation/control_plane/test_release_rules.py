@@ -21,8 +21,8 @@ from orchestrator.features.delivery.requests.history import describe_requests
 from orchestrator.features.delivery.requests.rollbacks import roll_back
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
-from tests.simulation.control_plane.test_requests import POLICY, RequestWorld, files
 from tests.support.simulations.control_plane.repository import Repository
+from tests.support.simulations.control_plane.requests import POLICY, RequestWorld, files
 from tests.support.simulations.control_plane.stacks import StackWorld, shop, version_of
 
 pytestmark = pytest.mark.slow

@@ -17,7 +17,7 @@ from orchestrator.features.findings.storage.data import commands_to_return_to_sn
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.plan import merged
 from orchestrator.stacks.states import has_served
-from tests.simulation.control_plane.test_clones import CloneWorld, with_database
+from tests.support.simulations.control_plane.clones import CloneWorld, with_database
 
 
 class SnapshotWorld(CloneWorld):

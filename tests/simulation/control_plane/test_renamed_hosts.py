@@ -4,20 +4,11 @@ import pytest
 from swarm.v1.types_pb2 import GlobalMode, Node, ServiceMode, ServiceSpec
 
 from orchestrator.core.controllers.modes import mode_of
-from orchestrator.core.dispatcher.leader.nodes import NodeIntents, Ready
 from orchestrator.core.queries.renamed_hosts import MAX_FORMER_NAMES, note_former_name
-from orchestrator.core.store import copy_of
+from tests.support.simulations.control_plane.actions import rename
 from tests.support.simulations.control_plane.world import World, service_spec
 
 OLD = "node.hostname==n1"
-
-
-def rename(world: World, node_id: str, name: str) -> None:
-    node, intents = copy_of(world.snapshot.nodes[node_id]), NodeIntents()
-    node.description.hostname = name
-    intents.put(node_id, Ready(node.status.boot_id, node.description))
-    world.commit("api", intents.changes(world.snapshot, world.now))
-    world.run(30)
 
 
 def constrain(world: World, service_id: str, constraint: str) -> None:

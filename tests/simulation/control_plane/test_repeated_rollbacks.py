@@ -6,8 +6,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.services.requests import list_revisions
 from orchestrator.core.store import Update, copy_of
-from tests.simulation.control_plane.test_own_changes import ask, failing_late, update
-from tests.simulation.control_plane.test_requests import RequestWorld, files
+from tests.support.simulations.control_plane.requests import RequestWorld, ask, failing_late, files, update
 from tests.support.simulations.control_plane.stacks import version_of
 
 pytestmark = pytest.mark.slow

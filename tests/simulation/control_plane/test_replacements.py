@@ -27,7 +27,8 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.store import Create
-from tests.simulation.control_plane.test_scenarios import current_images, image, status
+from tests.support.simulations.control_plane.observations import current_images, fewest, status
+from tests.support.simulations.control_plane.specs import image
 from tests.support.simulations.control_plane.world import World, pausing, service_spec
 
 GIB = 1 << 30
@@ -37,15 +38,6 @@ def start_first(replicas: int) -> ServiceSpec:
     spec = service_spec(replicas)
     spec.update.order = UPDATE_ORDER_START_FIRST
     return spec
-
-
-def fewest(world: World, service_id: str, seconds: float) -> int:
-    """The lowest number of serving tasks while time passes."""
-    least = len(world.serving(service_id))
-    for _ in range(int(seconds / 0.02)):
-        world.run(0.02)
-        least = min(least, len({task.slot or task.node_id for task in world.serving(service_id)}))
-    return least
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,5 @@
 """Deployments, pushes and rollbacks share one history: the newest wins, and none says yes for the user."""
 
-from collections.abc import Callable
 from fnmatch import fnmatch
 from unittest.mock import Mock
 
@@ -8,9 +7,8 @@ import pytest
 from swarm.basics.clock import duration
 from swarm.basics.errors import FailedPrecondition, NotFound, PermissionDenied
 from swarm.rpc.keepalive import GAP_TIMEOUT
-from swarm.v1.audit_pb2 import Actor
 from swarm.v1.sources_pb2 import Source, SourceDeployment, SourceSpec
-from swarm.v1.stacks_pb2 import RehearsalSpec, Release, ReleaseCheck, ReleasePolicy
+from swarm.v1.stacks_pb2 import RehearsalSpec, ReleasePolicy
 from swarm.v1.teams_pb2 import Team, TeamSpec
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, RouteCheck
 
@@ -24,43 +22,13 @@ from orchestrator.features.delivery.requests.approval import approve
 from orchestrator.features.delivery.requests.history import describe_requests
 from orchestrator.features.delivery.requests.rollbacks import roll_back
 from orchestrator.features.delivery.sources import follower
-from orchestrator.features.findings.stacks.sources import source_findings
 from orchestrator.stacks.model import Stack
 from orchestrator.wording.requests import stage_of
-from tests.simulation.control_plane.test_clones import CloneWorld, with_database
 from tests.support.simulations.control_plane.repository import Repository
+from tests.support.simulations.control_plane.requests import POLICY, RequestWorld, files
 from tests.support.simulations.control_plane.stacks import version_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.essential]
-POLICY = ReleasePolicy(rehearse=True, checks=[ReleaseCheck(service="web", command=["check"])])
-
-
-def files(version: str, policy: ReleasePolicy | None = POLICY, volume: str = "shop_data", **images: str) -> Stack:
-    stack = with_database(version, **images)
-    stack.policy, stack.services[-1].task.container.mounts[0].source = policy, volume
-    return stack
-
-
-class RequestWorld(CloneWorld):
-    def ask(self, decide: Callable[..., deploying.Submitted], number: int = 0, **options: bool) -> Release:
-        caller = ReleaseOptions(actor=Actor(user=self.user))
-        made = decide(self.snapshot, "shop", number, self.now, ids=self.new_id, options=caller, **options)
-        for changes in made.commits:
-            self._api(changes)
-            self.deliver()
-        self.until_quiet()
-        return made.release
-
-    def until_quiet(self) -> None:
-        self.run(5)
-        self.until_alone()
-        self.run(1)
-
-    def stages(self) -> list[str]:
-        return [stage_of(each) for each in describe_requests(self.snapshot, "shop", self.now, self.store.audit)][::-1]
-
-    def advice(self) -> list[str]:
-        return [each.advice for each in source_findings(self.snapshot)]
 
 
 @pytest.fixture

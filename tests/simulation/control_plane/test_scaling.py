@@ -16,9 +16,8 @@ from orchestrator.core.services.changes import update_service
 from orchestrator.manager.autoscaler import Autoscaler
 from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_outcome
-from tests.simulation.control_plane.test_pods import deployed, release
 from tests.support.simulations.control_plane.meters import MeteredAutoscaler, Meters
-from tests.support.simulations.control_plane.pods import pod
+from tests.support.simulations.control_plane.pods import deployed, pod, release
 
 TARGET = 0.5  # CPUs of one task
 REQUESTS = 50  # a second for one task

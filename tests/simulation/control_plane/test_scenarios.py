@@ -35,25 +35,13 @@ from swarm.v1.types_pb2 import (
     Network,
     NetworkSpec,
     ServiceSpec,
-    UpdateStatus,
 )
 
 from orchestrator.core.objects.networks import remove_network
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
+from tests.support.simulations.control_plane.observations import current_images, status
+from tests.support.simulations.control_plane.specs import image
 from tests.support.simulations.control_plane.world import World, pausing, service_spec
-
-
-def image(name: str):
-    def change(spec: ServiceSpec) -> None:
-        spec.task.container.image = name
-
-    return change
-
-
-def current_images(world: World, service_id: str) -> Counter[str]:
-    return Counter(
-        world.snapshot.revisions[task.revision_id].spec.task.container.image for task in world.serving(service_id)
-    )
 
 
 def publish(port: int) -> Callable[[ServiceSpec], None]:
@@ -65,10 +53,6 @@ def publish(port: int) -> Callable[[ServiceSpec], None]:
 
 def published(world: World, service_id: str) -> list[int]:
     return [port.published_port for port in world.snapshot.services[service_id].spec.ports]
-
-
-def status(world: World, service_id: str) -> UpdateStatus:
-    return world.snapshot.services[service_id].update_status
 
 
 def test_a_new_services_tasks_are_assigned_in_one_entry() -> None:

@@ -1,6 +1,5 @@
 """Random days in the life of a cluster. A failing seed replays: SWARM_SEED=n runs that one alone, SWARM_SEEDS=n more."""
 
-import os
 import random
 
 import pytest
@@ -16,11 +15,8 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.store import kinds
+from tests.support.simulations.control_plane.seeds import SEEDS
 from tests.support.simulations.control_plane.world import World, service_spec
-
-SEEDS = (
-    [int(os.environ["SWARM_SEED"])] if "SWARM_SEED" in os.environ else range(int(os.environ.get("SWARM_SEEDS", "40")))
-)
 
 
 def draw_needs(rng: random.Random, spec: ServiceSpec, port: int) -> None:

@@ -11,9 +11,7 @@ from orchestrator.core.services import roles
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings.storage.waits import advise_task
 from tests.support.simulations.control_plane.leasing import LeasingWorld
-from tests.support.simulations.control_plane.world import service_spec
-
-NFS = {"type": "nfs", "device": ":/export"}
+from tests.support.simulations.control_plane.specs import NFS, writer
 
 
 class StorageWorld(LeasingWorld):
@@ -55,19 +53,6 @@ class StorageWorld(LeasingWorld):
         return "".join(
             advise_task(self.snapshot, task) for task in self.snapshot.tasks.unplaced() if task.service_name == name
         )
-
-
-def writer(source: str = "rows", replicas: int = 1, **volume: object) -> types.ServiceSpec:
-    spec = service_spec(replicas)
-    spec.image_ports.append(5432)
-    if source.startswith("/"):
-        spec.task.container.mounts.add(type=types.MOUNT_TYPE_BIND, source=source, target="/data")
-    else:
-        volume = volume or {"options": NFS}
-        spec.task.container.mounts.add(
-            type=types.MOUNT_TYPE_VOLUME, source=source, target="/data", volume={"spec": volume}
-        )
-    return spec
 
 
 def application(spec: types.ServiceSpec) -> types.ServiceSpec:

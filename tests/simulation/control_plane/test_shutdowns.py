@@ -15,15 +15,9 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.core.controllers.slots import DRAIN_GRACE_PERIOD
-from orchestrator.core.store import Update, copy_of
-from tests.simulation.control_plane.test_replacements import fewest
+from tests.support.simulations.control_plane.actions import announce
+from tests.support.simulations.control_plane.observations import fewest
 from tests.support.simulations.control_plane.world import World, service_spec
-
-
-def announce(world: World, node_id: str, shutting_down: bool = True) -> None:
-    node = copy_of(world.snapshot.nodes[node_id])
-    node.description.shutting_down = shutting_down
-    world.commit("dispatcher", [Update(node)])
 
 
 def reboot(world: World, *node_ids: str) -> None:

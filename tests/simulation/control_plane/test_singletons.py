@@ -16,9 +16,9 @@ from orchestrator.core.services import changes
 from orchestrator.core.services.canaries import turn_update_into_canary
 from orchestrator.core.services.undoing import earlier_revision
 from orchestrator.core.store import Update, copy_of
-from tests.simulation.control_plane.test_jobs import job
 from tests.support.simulations.control_plane.leasing import LeasingWorld
 from tests.support.simulations.control_plane.pods import PodRules, pod
+from tests.support.simulations.control_plane.specs import job
 from tests.support.simulations.control_plane.world import service_spec
 
 

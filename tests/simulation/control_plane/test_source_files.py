@@ -13,7 +13,7 @@ from orchestrator.features.delivery.sources import budget
 from orchestrator.features.delivery.sources.repository import Polled
 from orchestrator.features.delivery.sources.workers import OnLog
 from orchestrator.features.delivery.sources.workspace import SourceWorkspace
-from tests.simulation.control_plane.test_requests import RequestWorld
+from tests.support.simulations.control_plane.requests import RequestWorld
 
 SIZE, NAMES = 64 << 10, "abcdef"
 

@@ -18,9 +18,9 @@ from typing import Annotated
 
 import typer
 
-from tests.simulation.raft.test_simulation import run_kind
 from tests.support.simulations.raft import operations
 from tests.support.simulations.raft.hosts import Violation
+from tests.support.simulations.raft.runs import run_kind
 
 GROUP = 5  # seeds that a process takes at a time
 REPORT_INTERVAL = 30.0  # seconds

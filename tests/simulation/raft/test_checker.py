@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.simulation.raft.test_simulation import run_kind
 from tests.support.linearizability import Operation, violations
 from tests.support.simulations.raft import world
 from tests.support.simulations.raft.defects import DEFECTS
+from tests.support.simulations.raft.runs import run_kind
 
 SEEDS = 150
 # Where each was found last: begin there, for speed. When the core changes another seed may find it, and the search continues.

@@ -9,9 +9,9 @@ import pytest
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.core.raft.engine import RaftRole
-from tests.simulation.raft.test_scenarios import settled
 from tests.support.simulations.raft import hosts, world
 from tests.support.simulations.raft.hosts import TIMINGS, Host
+from tests.support.simulations.raft.runs import settled
 
 VOTES = 0.15  # seconds for the messages of one election
 ELECTION = TIMINGS.election_max + VOTES

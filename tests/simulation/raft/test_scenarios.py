@@ -16,17 +16,7 @@ from orchestrator.core.raft.engine import RaftRole
 from orchestrator.core.raft.proposals import Outcome, Proposal
 from tests.support.simulations.raft import world
 from tests.support.simulations.raft.hosts import Host
-
-
-def settled() -> tuple[world.World, Host, Host, Host]:
-    """Three members without faults: the world, the leader, the others."""
-    made = world.World(1, world.Options(rude_callers=False))
-    for _ in range(60):
-        made.step(faults=False, clients=False)
-    leader = made.leader()
-    assert leader is not None
-    one, other = (host for host in made.hosts.values() if host is not leader)
-    return made, leader, one, other
+from tests.support.simulations.raft.runs import settled
 
 
 def run_until(made: world.World, condition: Callable[[], bool]) -> None:

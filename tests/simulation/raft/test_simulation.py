@@ -10,11 +10,11 @@ from collections.abc import Callable
 import pytest
 
 from tests.support.simulations.raft import world
+from tests.support.simulations.raft.runs import run_kind
 
 pytestmark = pytest.mark.slow
 
 SEEDS = int(os.environ.get("SWARM_RAFT_SEEDS", "45"))
-STEPS = 3000
 
 # What a run of all seeds must have met, or the faults are not what this test believes.
 KINDS = {
@@ -30,12 +30,6 @@ KINDS = {
     "a caller raised", "write that cannot be applied: InternalError",
     "read", "write: Committed", "write: OutcomeUnknown", "write: NotLeader", "write: Unavailable", "write: DiskFull",
 }  # fmt: skip
-
-
-def run_kind(seed: int, steps: int = STEPS) -> Counter[str]:
-    """Seeds alternate between three members, five members, and changing members. Even seeds have lulls."""
-    kind, lulls = seed % 3, seed % 2 == 0
-    return world.run(seed, members=5 if kind == 1 else 3, steps=steps, change_members=kind == 2, lulls=lulls).counts
 
 
 @pytest.mark.essential(cases=20)

@@ -4,9 +4,9 @@ import pytest
 
 from orchestrator.core.raft import adaptive_timeouts
 from orchestrator.core.raft.engine import RaftRole
-from tests.simulation.raft.test_scenarios import settled
 from tests.support.simulations.raft import world
 from tests.support.simulations.raft.hosts import TIMINGS, Host
+from tests.support.simulations.raft.runs import settled
 
 pytestmark = pytest.mark.slow
 

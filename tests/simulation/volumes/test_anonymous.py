@@ -11,16 +11,14 @@ from orchestrator.core.volumes.node_data import data_only_on
 from orchestrator.core.volumes.usage import services_using
 from orchestrator.features.findings.storage.volumes import volume_findings
 from tests.support.simulations.control_plane.world import service_spec
-from tests.support.simulations.volumes.anonymous_world import PATH, AnonymousWorld
-
-
-def start_first(spec: types.ServiceSpec) -> None:
-    spec.update.order = types.UPDATE_ORDER_START_FIRST
-    spec.update.monitor.FromSeconds(5)
-
-
-def stop_first(spec: types.ServiceSpec) -> None:
-    spec.update.order = types.UPDATE_ORDER_STOP_FIRST
+from tests.support.simulations.volumes.anonymous_world import (
+    PATH,
+    AnonymousWorld,
+    is_database,
+    names_slot,
+    start_first,
+    stop_first,
+)
 
 
 def shut_down(world: AnonymousWorld, node_id: str, is_down: bool = True) -> None:
@@ -189,14 +187,6 @@ def test_a_slot_waits_through_a_slow_reboot() -> None:
     world.heal(home)
     world.run(30)
     assert world.read() == {"a"}
-
-
-def names_slot(spec: types.ServiceSpec) -> None:
-    spec.task.container.hostname = "member-{{.Task.Slot}}"
-
-
-def is_database(spec: types.ServiceSpec) -> None:
-    spec.labels["swarm.database"] = "true"
 
 
 @pytest.mark.parametrize("change", [names_slot, is_database])

@@ -22,8 +22,8 @@ from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.volumes.refusals import why_not_leave, why_not_replace
 from orchestrator.features.findings.teams import member_of
-from tests.simulation.control_plane.test_maintenance import drain
 from tests.support.simulations.advice.cases import change
+from tests.support.simulations.control_plane.actions import drain
 from tests.support.simulations.control_plane.forecasts import managers, predicted
 from tests.support.simulations.control_plane.health import findings_of
 from tests.support.simulations.control_plane.world import World, service_spec

@@ -15,9 +15,14 @@ from orchestrator.features.delivery.releases.draft import Draft
 from orchestrator.features.delivery.releases.reverting import as_rollback
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.stacks.plan import Remove
-from tests.simulation.volumes.test_anonymous import is_database, names_slot, start_first, stop_first
 from tests.support.simulations.control_plane.world import service_spec
-from tests.support.simulations.volumes.anonymous_world import AnonymousWorld
+from tests.support.simulations.volumes.anonymous_world import (
+    AnonymousWorld,
+    is_database,
+    names_slot,
+    start_first,
+    stop_first,
+)
 
 
 def is_quiet(world: AnonymousWorld) -> bool:

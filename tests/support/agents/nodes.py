@@ -3,6 +3,8 @@
 import asyncio
 import random
 import sys
+import threading
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +16,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.network.firewall.keeper import Firewall
 from agent.node import manager_process
+from agent.node.manager_process import ManagerProcess
 from agent.node.member import JoinedNode
 from agent.node.membership import Membership
 from agent.node.options import Options
@@ -148,3 +151,26 @@ class Renewals:
 def wanted(role: types.NodeRole.ValueType) -> dispatcher.SessionSettings:
     """Managers that want the node to have this role. A demoted manager has left the log already."""
     return dispatcher.SessionSettings(node=types.Node(id="n1", role=WORKER, spec=types.NodeSpec(desired_role=role)))
+
+
+class SlowDisk:
+    """Blocks calls until `resume` is set; `busy` once there is one."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+        self._loop = asyncio.get_running_loop()
+        self.busy, self.resume = asyncio.Event(), threading.Event()
+        self.calls: list[Any] = []
+
+    def __call__(self, *arguments: Any) -> Any:
+        self.calls.append(arguments)
+        self._loop.call_soon_threadsafe(self.busy.set)
+        self.resume.wait(10)
+        return self._function(*arguments)
+
+
+async def manager_of(member: JoinedNode) -> ManagerProcess:
+    async with asyncio.timeout(30):
+        await until(lambda: member.role.manager is not None)
+        await member.role.manager.ready.wait()
+    return member.role.manager

@@ -2,9 +2,11 @@
 
 import asyncio
 import random
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
 from swarm.basics.errors import NotFound
 from swarm.basics.names import ALL_CAPABILITIES
 from swarm.concurrency.supervision import Supervisor
@@ -193,3 +195,10 @@ def request(name: str = "", image: str = "web", **spec: object) -> containers.Cr
 
 def volume(target: str, source: str = "") -> types.Mount:
     return types.Mount(type=types.MOUNT_TYPE_VOLUME, target=target, source=source)
+
+
+@pytest.fixture
+async def host(tmp_path: Path) -> AsyncIterator[Host]:
+    host = Host(tmp_path)
+    yield host
+    await host.close()

@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Coroutine, Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -18,12 +19,15 @@ from typing import Any
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from swarm.basics.clock import timestamp
 from swarm.concurrency.cancellation import cancel_and_wait
+from swarm.specs.https.console import cookie_digest
 from swarm.specs.https.routes import parse_route, route_secrets
 from swarm.v1.dispatcher_pb2 import Endpoint
-from swarm.v1.proxy_pb2 import ProxySettings, RoutedService
+from swarm.v1.proxy_pb2 import ProxyLogin, ProxySettings, RoutedService
 from swarm.v1.routes_pb2 import ProxySpec
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
+from swarm.v1.users_pb2 import SiteCookie
 
 from agent.proxy.proxy import Proxy, this_host
 from agent.proxy.snapshot import ProxySnapshot
@@ -192,3 +196,9 @@ def balancer_before(node: Node, directory: Path) -> Iterator[Balancer]:
     pem.write_bytes(shown.chain_pem + shown.private_key_pem)
     with running_balancer(node.host.ports, pem) as balancer:
         yield balancer
+
+
+def login(user: str, *teams: str, host: str = "shop.test", seconds: float = 3600) -> ProxyLogin:
+    """Its cookie is the user's name."""
+    cookie = SiteCookie(host=host, digest=cookie_digest(user), expires_at=timestamp(time.time() + seconds))
+    return ProxyLogin(id=user, user=user, teams=teams, cookies=[cookie])

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.images.build.client import OnTransfer
+from tests.support.trees import write_tree
 
 Page = tuple[int, dict[str, str], bytes]
 
@@ -92,3 +93,16 @@ def serving(repositories: Path) -> Iterator[Site]:
             yield site
         finally:
             server.shutdown()
+
+
+def git(directory: Path, *arguments: str) -> str:
+    command = ["git", "-C", str(directory), "-c", "user.name=T", "-c", "user.email=t@example.com", *arguments]
+    variables = {"PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1"}
+    return subprocess.run(command, env=variables, check=True, capture_output=True, text=True).stdout.strip()
+
+
+def commit(repository: Path, files: dict[str, str]) -> str:
+    git(write_tree(repository, files), "init", "--initial-branch=main")
+    git(repository, "add", "--", *files)
+    git(repository, "commit", "--message=change")
+    return git(repository, "rev-parse", "HEAD")

@@ -11,6 +11,8 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import pytest
+
 from agent.logs import reading
 from agent.runtime import cgroups
 from agent.runtime.interface import ContainerSettings
@@ -20,6 +22,9 @@ from orchestrator.lab.wiring import cgroups_of
 APPLETS = "sh sleep echo cat ls id env mount hostname dd mkdir chown unshare true kill wc touch grep seq"
 PASSWD = "root:x:0:0::/root:/bin/sh\nbob:x:1000:100::/home/bob:/bin/sh\n"
 GROUP = "root:x:0:\nusers:x:100:\nextra:x:7:bob\nmore:x:8:\n"
+NEEDS_CONMON = pytest.mark.skipif(
+    os.geteuid() != 0 or shutil.which("conmon") is None, reason="needs root, conmon and runc"
+)
 
 
 @dataclass
@@ -140,3 +145,11 @@ async def opened(program: str | None = None) -> AsyncIterator[Bench]:
                     group.rmdir()
         shutil.rmtree(found.base)
     assert left == [], "something stayed behind"
+
+
+@pytest.fixture(params=["crun", "runc"])
+async def bench(request: pytest.FixtureRequest) -> AsyncIterator[Bench]:
+    if shutil.which(request.param) is None:
+        pytest.skip(f"{request.param} is not installed")
+    async with opened(request.param) as found:
+        yield found

@@ -9,6 +9,8 @@ from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.dispatcher.assignments.wire import Key
 from orchestrator.core.store import Change, Create, Snapshot, Store, Transactions
 from orchestrator.manager.bootstrap import with_defaults
@@ -16,6 +18,17 @@ from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
 
 INGRESS, BACK, FRONT = "net-ingress", "net-back", "net-front"
+TASK, REVISION, NETWORK = (
+    dispatcher.ASSIGNED_KIND_TASK,
+    dispatcher.ASSIGNED_KIND_REVISION,
+    dispatcher.ASSIGNED_KIND_NETWORK,
+)
+ENDPOINT, SERVICE, PEER, OTHER = (
+    dispatcher.ASSIGNED_KIND_ENDPOINT,
+    dispatcher.ASSIGNED_KIND_SERVICE,
+    dispatcher.ASSIGNED_KIND_PEER,
+    dispatcher.ASSIGNED_KIND_OTHER,
+)
 
 
 class World:
@@ -162,3 +175,9 @@ def key_of(change: dispatcher.AssignedObject) -> Key:  # noqa: PLR0911
             found: Any = unpacked(change.other)
             return Key(dispatcher.ASSIGNED_KIND_OTHER, f"{change.other.TypeName()}/{found.id}")
     raise AssertionError(change)
+
+
+def complete(mirrors: Mirrors, node_id: str) -> ReferenceMirror:
+    mirror = ReferenceMirror()
+    mirror.take(wire.messages(mirrors.complete(node_id), epoch=1, index=mirrors.index, complete=True))
+    return mirror

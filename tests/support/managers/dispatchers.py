@@ -5,6 +5,7 @@ import asyncio
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -25,9 +26,9 @@ from orchestrator.core.dispatcher.reads.service import SessionReads
 from orchestrator.core.dispatcher.service import DispatcherService
 from orchestrator.core.dispatcher.session_service import NodeRates
 from orchestrator.core.identity.authority import RootAuthority
-from orchestrator.core.store import Store, Transactions
+from orchestrator.core.store import Store, Transactions, Update, copy_of
 from tests.support.consensus import LocalConsensus
-from tests.support.managers.dispatcher_worlds import ReferenceMirror
+from tests.support.managers.dispatcher_worlds import ReferenceMirror, World
 from tests.support.supervision import StrictSupervisor
 
 DEADLINE = 20.0  # seconds for anything to happen that should
@@ -242,3 +243,33 @@ async def swarm_of(store: Store, *managers: str, rates: NodeRates | None = None)
     finally:
         for manager in swarm.managers.values():
             await manager.stop()
+
+
+async def initialized() -> World:
+    world = World()
+    await world.initialize(2)
+    for number in (1, 2):  # not heard of yet
+        unknown = copy_of(world.store.snapshot().nodes[f"n{number}"])
+        unknown.status.state = types.NODE_STATE_UNKNOWN
+        await world.commit(Update(unknown))
+    return world
+
+
+def state_of(swarm: Swarm, node_id: str) -> int:
+    return swarm.store.snapshot().nodes[node_id].status.state
+
+
+class NoStatuses:
+    """Nothing waits to be relayed."""
+
+    def __bool__(self) -> bool:
+        return False
+
+
+def hub() -> Any:
+    """As much of a dispatcher as a relay without sessions looks at."""
+    return SimpleNamespace(
+        node_id="m1", clock=SystemClock(), period=1.0, sessions=list, catch_up=lambda: 0, statuses=NoStatuses(),
+        mirrors=SimpleNamespace(index=0), session_count=0,
+        election_timeout=lambda: 0.6,
+    )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Short ways to make objects for tests of the store."""
+"""Short ways to make objects for tests of the store, and a snapshot that has them."""
 
 from swarm.v1.types_pb2 import (
     TASK_STATE_NEW,
@@ -15,6 +15,9 @@ from swarm.v1.types_pb2 import (
     TaskState,
     TaskStatus,
 )
+
+from orchestrator.core.store import Create, Snapshot
+from orchestrator.core.store.objects import StoreObject
 
 
 def service(id_: str, name: str = "", *ports: int) -> Service:
@@ -52,3 +55,7 @@ def task(
     if address:
         made.attachments.append(NetworkAttachment(network_id=network_id, address=address))
     return made
+
+
+def snapshot(*objects: StoreObject) -> Snapshot:
+    return Snapshot().with_changes([Create(each) for each in objects])

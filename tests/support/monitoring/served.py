@@ -21,8 +21,8 @@ from orchestrator.api.dashboards.reading import read_dashboard
 from orchestrator.core.store import Snapshot
 from orchestrator.monitoring.panels.model import SETTLING
 from orchestrator.monitoring.settings import Yaml, as_yaml
-from tests.integration.orchestrator.monitoring.test_rules import promtool
 from tests.support.https.proxy_node import reserved_port
+from tests.support.monitoring.promtool import promtool
 
 
 class Server(NamedTuple):

@@ -23,8 +23,8 @@ from agent.volumes.replication.comparison.receiver import ComparedCopies
 from agent.volumes.replication.primary import PrimaryVolumes
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.store import SwarmHooks, VolumeStore
-from tests.integration.agent.volumes.replication.test_copies import AUTHORITY
 from tests.support.managers.certificates import WORKER
+from tests.support.volumes.copying import AUTHORITY
 from tests.support.waiting import until
 
 MAX_ROUNDS = 12

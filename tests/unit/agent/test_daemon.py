@@ -3,35 +3,17 @@
 import asyncio
 import errno
 import os
-import random
 from pathlib import Path
 
 import pytest
-from swarm.basics.clock import SystemClock
 from swarm.basics.errors import ResourceExhausted
-from swarm.concurrency.supervision import Supervisor
 from swarm.rpc.servers import RpcServer
 
 from agent.daemon import Daemon
 from agent.node import children
-from agent.node.options import Options
 from agent.standalone.containers import StandaloneContainers
-from tests.support.agents.fakes import FakeHost
+from tests.support.agents.daemons import daemon_of
 from tests.support.waiting import until
-
-
-def daemon_of(tmp_path: Path, supervisor: Supervisor | None = None, docker_socket: Path | None = None) -> Daemon:
-    host = FakeHost(tmp_path)
-    return Daemon(
-        Options(state=tmp_path / "state", run=tmp_path / "run", metrics="", docker_socket=docker_socket),
-        host.runtime,
-        host.images,
-        host.data_plane,  # type: ignore[arg-type]
-        clock=SystemClock(),
-        rng=random.Random(1),
-        use_registry=lambda _: None,
-        supervisor=supervisor or Supervisor("swarmd", host.clock, random.Random(1)),
-    )
 
 
 async def until_removed(daemon: Daemon, *paths: Path) -> None:

@@ -16,8 +16,8 @@ from agent.services.containers import NodeContainersService
 from agent.services.volumes import NodeVolumesService
 from agent.standalone.records import Records
 from tests.support.agents.standalone import Host, request
+from tests.support.images.generated_store import id_of, store
 from tests.support.trash import trash_of
-from tests.unit.agent.images.storage.test_garbage import id_of, store
 
 
 @pytest.fixture

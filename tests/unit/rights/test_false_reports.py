@@ -16,7 +16,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.objects import StoreObject
 from orchestrator.features.findings import all_findings
 from orchestrator.features.findings.teams import member_of, visible_findings
-from tests.unit.orchestrator.features.findings.test_findings import NOW, managers, node, service, swarm, task, three
+from tests.support.snapshots.findings import NOW, managers, node, service, swarm, task, three
 
 FORGED = "swarmctl node promote forged"
 FLOATING = "192.0.2.100"

@@ -11,14 +11,9 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupSet, Node, Vo
 
 from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.volumes.backups.sets import due_sets
+from tests.support.volumes.backups import backup
 
 DAY = 86400
-
-
-def backup(at: int, *volumes: str, is_partial: bool = False) -> Backup:
-    """Without volumes, it is from before feature level 9."""
-    label = BackupSet(at=timestamp(at), volumes=volumes, is_partial=is_partial)
-    return Backup(id=str(at), contents_at=label.at, tags=as_tags(label) if volumes else ["contents=AA=="])
 
 
 def times(chosen: dict[str, Backup]) -> dict[str, int]:

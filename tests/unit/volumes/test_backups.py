@@ -14,7 +14,7 @@ from orchestrator.core.objects.plain import PLAIN
 from orchestrator.core.store import Create, Snapshot, kinds
 from orchestrator.core.volumes.backups.schedule import RETRY, due_at, repository_of
 from orchestrator.features.findings.storage.backups import LATE, backup_findings
-from tests.unit.orchestrator.api.volumes.test_moves import node, volume, world
+from tests.support.snapshots.volumes import node, volume, world
 
 DAY = 86400.0
 

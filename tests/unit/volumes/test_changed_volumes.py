@@ -9,7 +9,7 @@ from swarm.basics.names import FRESH_LABEL, STACK_LABEL, superseded_volume
 from swarm.specs.storage.volumes import differences
 from swarm.v1.types_pb2 import VolumeSpec
 
-from tests.unit.volumes.test_volumes import Swarm, swarm
+from tests.support.volumes.two_nodes import Swarm, swarm
 
 __all__ = ["swarm"]
 

@@ -24,17 +24,9 @@ from orchestrator.core.volumes.departures import departures
 from orchestrator.core.volumes.homes import is_lost, possible_users
 from orchestrator.core.volumes.moves import finish_namesake_move
 from tests.support.managers.api import ServedApi
-from tests.unit.orchestrator.api.volumes.test_moves import drain, node, service, task, volume, world
+from tests.support.snapshots.volumes import drain, holder, node, service, task, volume, world
 
 SNAPSHOT = "data.before-2027-01-01T000000"
-
-
-def holder(*names: str, number: int = 1, **used: bool) -> types.Node:
-    made = node(number)
-    made.number, made.description.hostname = number + 1, made.spec.name
-    made.spec.desired_role = types.NODE_ROLE_WORKER
-    made.description.used_volumes.extend(types.UsedVolume(name=name, **used) for name in names)
-    return made
 
 
 def verdicts(snapshot: Snapshot) -> dict[str, tuple[str, bool]]:

@@ -12,7 +12,7 @@ from swarm.v1.overview_pb2 import Finding
 from orchestrator.api.volumes.on_nodes import NodeVolumes
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.findings.storage.volumes import volume_findings
-from tests.unit.volumes.test_volumes import Swarm, swarm
+from tests.support.volumes.two_nodes import Swarm, swarm
 
 __all__ = ["swarm"]
 

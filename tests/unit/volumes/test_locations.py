@@ -8,8 +8,8 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.volumes.anonymous import DOWN_NODE_TIMEOUT
 from orchestrator.core.volumes.locations import Location, SharedVolumes, locate
-from tests.unit.orchestrator.core.scheduler.test_companions import has_run, mounting, services
-from tests.unit.orchestrator.core.scheduler.test_scheduler import node, snapshot, task
+from tests.support.managers.stored_objects import snapshot
+from tests.support.snapshots.scheduling import has_run, mounting, node, services, task
 
 DB = mounting("db", "data")
 

@@ -14,7 +14,7 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.objects.task_table import MAX_ERROR, TaskLine, task_row
 from orchestrator.core.store import Snapshot, Update
 from orchestrator.core.volumes.waits import why_missing
-from tests.unit.volumes.test_volumes import STANDALONE, Swarm, mounting, swarm
+from tests.support.volumes.two_nodes import STANDALONE, Swarm, mounting, swarm
 
 __all__ = ["swarm"]
 

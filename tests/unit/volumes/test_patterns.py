@@ -14,8 +14,8 @@ from orchestrator.core.objects.backups import check_secret_removal
 from orchestrator.core.store import Create, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.teams.admission import check_changes
 from orchestrator.core.volumes.patterns import apply_patterns
-from tests.unit.orchestrator.api.volumes.test_moves import node, service, task, world
-from tests.unit.volumes.test_volumes import Swarm, swarm
+from tests.support.snapshots.volumes import node, service, task, world
+from tests.support.volumes.two_nodes import Swarm, swarm
 
 __all__ = ["swarm"]
 

@@ -6,7 +6,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.dispatcher.leader.nodes import NodeIntents, Ready
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from orchestrator.features.findings.storage.volumes import volume_findings
-from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, Swarm, swarm
+from tests.support.cli.releases import COMPOSE, Swarm, swarm
 
 __all__ = ["swarm"]
 

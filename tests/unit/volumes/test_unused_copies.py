@@ -13,7 +13,7 @@ from agent.volumes.copies import About, write_about
 from agent.volumes.replication.generations import superseded_name
 from agent.volumes.store import SwarmHooks
 from orchestrator.core.store import Create
-from tests.unit.volumes.test_volumes import STANDALONE, Swarm, swarm
+from tests.support.volumes.two_nodes import STANDALONE, Swarm, swarm
 
 __all__ = ["swarm"]
 

@@ -19,11 +19,13 @@ from agent.images import loading
 from agent.images.registry import sources
 from agent.images.storage import layer_archives
 from agent.images.store import BuildahImages
-from tests.cluster.test_layer_transfers import changed, described, files_of, packed
-from tests.integration.agent.images.test_pulled_layers import BASE, EMPTY, OTHER, images, pytestmark
 from tests.support.image_archives import SmallImage, classic_archive, containerd_archive, digest, tar_of
+from tests.support.images.random_layers import changed, described, files_of, packed
+from tests.support.images.small_layers import BASE, EMPTY, OTHER, images
 
-__all__ = ["images", "pytestmark"]
+__all__ = ["images"]
+
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 
 @pytest.fixture

@@ -9,7 +9,6 @@ import threading
 from collections.abc import Callable, Iterator
 from compression import zstd
 from contextlib import contextmanager, suppress
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -17,25 +16,20 @@ from swarm.basics.errors import FailedPrecondition, InternalError, NotFound, Swa
 from swarm.images.documents import MANIFEST, manifest_of
 from swarm.v1.types_pb2 import LoginSpec
 
-from agent.host.mounting import unmount_below
 from agent.images.incoming import download
 from agent.images.storage import layer_archives
 from agent.images.store import BuildahImages
 from tests.support.image_archives import SmallImage, digest, tar_of
-from tests.unit.agent.images.registry.test_lookups import Asked, Reply, basic, site
+from tests.support.images.fake_registry import Asked, Reply, basic, site
+from tests.support.images.small_layers import BASE, EMPTY, OTHER, images
+
+__all__ = ["images"]
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.root,
 ]
-BASE, EMPTY, OTHER = tar_of({"a": b"1"}), bytes(1024), tar_of({"a": b"2"})
 IMAGE = SmallImage([BASE, EMPTY, EMPTY, BASE])
-
-
-@pytest.fixture
-def images(tmp_path: Path) -> Iterator[BuildahImages]:
-    yield BuildahImages(tmp_path / "state", tmp_path / "run", tmp_path / "tls")
-    unmount_below(tmp_path)
 
 
 def replies_for(config: bytes, *layers: bytes) -> dict[str, Reply]:

@@ -20,7 +20,7 @@ from agent.images.build.platforms import fields_of, native
 from agent.images.store import BuildahImages
 from agent.services.images import ImagesService
 from tests.support.image_archives import SmallImage, digest, tar_of
-from tests.unit.agent.images.registry.test_lookups import Asked, Reply, Site, site
+from tests.support.images.fake_registry import Asked, Reply, Site, site
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 BASE, SECRET, OWN = (tar_of({name: name.encode()}) for name in ("base", "secret", "own"))

@@ -3,8 +3,6 @@
 So a path that has refused a stranger never answers one, in production or in its clone, until its site is gone.
 """
 
-# ruff: noqa: F811  the fixture is imported
-
 import json
 import random
 from collections import Counter
@@ -21,9 +19,10 @@ from agent.proxy.snapshot import ProxySnapshot
 from orchestrator.cli import main
 from orchestrator.core.dispatcher.assignments.proxies import proxied_service
 from orchestrator.core.store import kinds
+from tests.support.cli.routed_services import Swarm, reaper, swarm
 from tests.support.https.proxy_node import USERS, Node, certificate
-from tests.unit.orchestrator.api.services.test_guards import reaper  # noqa: F401
-from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
+
+__all__ = ["reaper", "swarm"]
 
 pytestmark = pytest.mark.slow
 

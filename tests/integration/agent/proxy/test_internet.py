@@ -17,10 +17,9 @@ from swarm.specs.https.console import CONSOLE_ID, SITE_COOKIE
 from swarm.specs.https.proxies import HEALTH_PATH
 
 from agent.proxy.configuration import MAIN
-from tests.integration.agent.proxy.test_logins import login
 from tests.support.https.balancer import FLEXIBLE, Balancer
 from tests.support.https.haproxy_task import haproxy_task
-from tests.support.https.proxy_node import Node, certificate, reserved_port, service, snapshot, task
+from tests.support.https.proxy_node import Node, certificate, login, reserved_port, service, snapshot, task
 from tests.support.https.site import Site
 from tests.support.slow_link import slow_link
 from tests.support.waiting import eventually

@@ -5,7 +5,6 @@ import contextlib
 import http.client
 import os
 import signal
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -13,31 +12,23 @@ from unittest.mock import AsyncMock
 
 import pytest
 import websocket
-from swarm.basics.clock import timestamp
 from swarm.basics.errors import DeadlineExceeded, InternalError
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.specs.https.console import CONSOLE_ID, SITE_COOKIE, SITE_LOGIN_PATH, ConsoleSettings, cookie_digest
 from swarm.specs.https.routes import ADMINS
 from swarm.v1.proxy_pb2 import ProxyLogin
-from swarm.v1.users_pb2 import SiteCookie
 
 from agent.host.unprivileged import NOBODY
 from agent.proxy import process
 from agent.proxy.console import ConsoleProcess
 from agent.proxy.snapshot import ProxySnapshot
 from tests.support.https.haproxy_task import haproxy_task
-from tests.support.https.proxy_node import Node, service, snapshot, task
+from tests.support.https.proxy_node import Node, login, service, snapshot, task
 from tests.support.waiting import eventually, until
 
 pytestmark = pytest.mark.root
 
 ROUTES = ("shop.test", "shop.test/admin,login=shop", "shop.test/root,login=@admins", "*.apps.test,login=shop")
-
-
-def login(user: str, *teams: str, host: str = "shop.test", seconds: float = 3600) -> ProxyLogin:
-    """Its cookie is the user's name."""
-    cookie = SiteCookie(host=host, digest=cookie_digest(user), expires_at=timestamp(time.time() + seconds))
-    return ProxyLogin(id=user, user=user, teams=teams, cookies=[cookie])
 
 
 def guarded(port: int, *logins: ProxyLogin) -> ProxySnapshot:

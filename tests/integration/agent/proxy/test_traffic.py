@@ -23,14 +23,13 @@ from agent.proxy import process
 from agent.proxy.traffic.access_log import AccessLines, AccessLog
 from agent.proxy.traffic.counters import CLOSED, Series, increase, without_dips
 from agent.proxy.traffic.meter import Meter
-from tests.integration.orchestrator.monitoring.test_rules import promtool
 from tests.support.clock import ManualClock
 from tests.support.https.proxy_node import Node, reserved_port, service, snapshot, task
 from tests.support.metrics import check_format, samples
+from tests.support.monitoring.promtool import promtool
 from tests.support.prometheus import grafana_queries
+from tests.support.snapshots.findings import NOW, judged, running
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.features.findings.routes.test_traffic import judged, running
-from tests.unit.orchestrator.features.findings.test_findings import NOW
 
 pytestmark = pytest.mark.root
 

@@ -12,7 +12,7 @@ from agent.host.layout import Directories
 from agent.volumes.replication.earlier_copies import earlier_copy
 from agent.volumes.retention import KEPT_FOR, MAX_BEFORE_SHRINKING, EarlierCopy, copies_to_keep
 from agent.volumes.store import VolumeStore
-from tests.integration.agent.volumes.replication.test_copies import NOW, Copying, copying
+from tests.support.volumes.copying import NOW, Copying, copying
 
 __all__ = ["copying"]
 

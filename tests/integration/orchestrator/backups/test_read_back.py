@@ -19,11 +19,11 @@ from orchestrator.backups.scheduled import ScheduledBackups
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.core.volumes.backups.read_back import PARTS, interval_of, progress_of
 from orchestrator.features.findings.storage.read_back import read_back_findings
-from tests.integration.orchestrator.backups.test_scheduled import served
-from tests.integration.swarm.host.test_restic import version
 from tests.support.clock import ManualClock
 from tests.support.managers.dispatcher_worlds import World
 from tests.support.repositories import flip_a_bit, packs_by_size, part_of
+from tests.support.volumes.backups import served
+from tests.support.volumes.restic import version
 from tests.support.waiting import TIMEOUT
 
 __all__ = ["version"]

@@ -21,15 +21,7 @@ from orchestrator.cli.commands.swarm.fetching import fetched_snapshot
 from orchestrator.core.store import Create, Update, copy_of
 from tests.support.clock import ManualClock
 from tests.support.managers.dispatcher_worlds import World
-
-
-async def served(world: World, requested: int) -> types.Cluster:
-    """The cluster, once the attempt for this request is recorded."""
-    with world.store.changes() as watch:
-        async with asyncio.timeout(120):
-            while (cluster := world.store.snapshot().cluster) is None or cluster.backup.served != requested:
-                await watch.next()
-    return cluster
+from tests.support.volumes.backups import served
 
 
 @pytest.mark.slow

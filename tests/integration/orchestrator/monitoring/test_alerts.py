@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from orchestrator.monitoring.settings import RULES, as_yaml, prometheus_file
-from tests.integration.orchestrator.monitoring.test_rules import promtool
 from tests.support.https.proxy_node import reserved_port
 from tests.support.lab import TestLab
 from tests.support.metrics import samples
+from tests.support.monitoring.promtool import promtool
 from tests.support.simulations.control_plane.health import CRASHING_FOR, LOOPS, TEAM, Crashing, metrics_of
 from tests.support.waiting import eventually
 

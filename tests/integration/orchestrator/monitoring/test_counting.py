@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from swarm.v1.dashboards_pb2 import Dashboard
 
-from tests.integration.orchestrator.monitoring.test_dashboards import state
+from tests.support.monitoring.clusters import state
 from tests.support.monitoring.served import Agent, Server, agent_of, running
 from tests.support.prometheus import Prometheus
 from tests.support.waiting import eventually

@@ -12,25 +12,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from swarm.basics.errors import InvalidArgument, NotFound, PermissionDenied
-from swarm.basics.names import PROMETHEUS_SERVICE, STACK_LABEL
 from swarm.monitoring import table
-from swarm.v1 import types_pb2 as types
-from swarm.v1.teams_pb2 import Team, TeamSpec
 
-from orchestrator.core.queries.scraping import PORT_LABEL
-from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.teams import member_of
 from orchestrator.monitoring.panels import definitions, model
 from orchestrator.monitoring.settings import DASHBOARDS, as_yaml
+from tests.support.monitoring.clusters import REMOVED, STACKS, state
 from tests.support.monitoring.served import Agent, Server, agent_of, running
 from tests.support.prometheus import Prometheus, grafana_queries
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.features.findings.test_findings import node, swarm
 
 pytestmark = pytest.mark.slow
 DAY = 86400
-STACKS = {"shop_web": "shop", "shop.db": "shop", "shopxdb": "", "blog_web": "blog"}  # by service
-REMOVED = "shopxdb"
 VALUES = {
     "state": ("running", "failed"),
     "code": ("2xx", "4xx", "5xx"),
@@ -79,28 +72,6 @@ def server(tmp_path_factory: pytest.TempPathFactory, programs: Path) -> Iterator
     with running(programs, directory, now, history(now), {"rule_files": ["rules.yaml"]}) as made:
         eventually(lambda: len(Prometheus(made.get).ask("ALERTS")) == len(rules), timeout=120)
         yield made
-
-
-def state(*labelled: str) -> Snapshot:
-    services = [
-        types.Service(id=name, spec=types.ServiceSpec(name=name, labels={STACK_LABEL: stack} if stack else {}))
-        for name, stack in {**STACKS, PROMETHEUS_SERVICE: ""}.items()
-        if name != REMOVED
-    ]
-    tasks = [
-        types.Task(id=f"t-{each.id}", service_id=each.id, service_name=each.id, slot=1, node_id="m1")
-        for each in services
-    ]
-    for task in tasks:
-        task.desired_state = types.TASK_STATE_RUNNING
-        task.status.state = (
-            types.TASK_STATE_RUNNING if task.service_id == PROMETHEUS_SERVICE else types.TASK_STATE_FAILED
-        )
-        task.status.recorded_at.GetCurrentTime()
-    for each in services:
-        if each.id in labelled:
-            each.spec.labels[PORT_LABEL] = "9100"
-    return swarm(node("m1"), *services, *tasks, *(Team(id=name, spec=TeamSpec(name=name)) for name in ("shop", "blog")))
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from swarm.v1.dashboards_pb2 import Dashboard
 
 from orchestrator.api.dashboards.exported import reading
 from orchestrator.features.findings.teams import member_of
-from tests.integration.orchestrator.monitoring.test_dashboards import state
+from tests.support.monitoring.clusters import state
 from tests.support.monitoring.served import Agent, Server, agent_of, running
 from tests.support.prometheus import Prometheus
 from tests.support.waiting import eventually

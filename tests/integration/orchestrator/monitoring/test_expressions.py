@@ -22,10 +22,11 @@ from orchestrator.core.controllers.scaling import Load, recommend_replicas
 from orchestrator.core.queries.expressions import scope_of
 from orchestrator.features.findings.workloads.alerts import GRACE_PERIOD, alert_findings
 from orchestrator.prometheus.expression_watch import ExpressionWatch
-from tests.integration.orchestrator.monitoring.test_dashboards import node, state, swarm
 from tests.support.clock import ManualClock
+from tests.support.monitoring.clusters import state
 from tests.support.monitoring.served import Agent, Server, agent_of, running
 from tests.support.prometheus import Prometheus
+from tests.support.snapshots.findings import node, swarm
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow

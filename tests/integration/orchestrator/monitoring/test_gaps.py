@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.orchestrator.monitoring.test_dashboards import state
+from tests.support.monitoring.clusters import state
 from tests.support.monitoring.served import agent_of, running
 from tests.support.prometheus import Prometheus
 from tests.support.waiting import eventually

@@ -12,11 +12,11 @@ from swarm.v1.dashboards_pb2 import Dashboard
 
 from orchestrator.features.findings.teams import member_of
 from orchestrator.monitoring.panels.definitions import INTERNAL
-from tests.integration.orchestrator.monitoring.test_dashboards import state
+from tests.support.monitoring.clusters import state
 from tests.support.monitoring.served import Agent, Server, agent_of, running
 from tests.support.prometheus import Prometheus, grafana_queries
+from tests.support.snapshots.findings import swarm
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.features.findings.test_findings import swarm
 
 pytestmark = pytest.mark.slow
 type Rates = dict[str, float]  # by series

@@ -20,13 +20,13 @@ from swarm.v1.monitoring_pb2_grpc import add_MetricsServicer_to_server
 from orchestrator.core.identity.monitoring import task_token
 from orchestrator.lab.monitoring import PROGRAM
 from orchestrator.prometheus.monitoring_port import MonitoringPort
+from tests.support.cli.releases import Swarm
 from tests.support.https.proxy_node import reserved_port
 from tests.support.lab import TestLab
 from tests.support.managers.api import ServedApi
 from tests.support.programs import program
 from tests.support.prometheus import Prometheus, hurried
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm
 
 
 @pytest.fixture

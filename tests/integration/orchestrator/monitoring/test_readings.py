@@ -12,8 +12,8 @@ from orchestrator.console import layout
 from orchestrator.console.dashboards.page import dashboard_page
 from orchestrator.console.dashboards.reading import DashboardChoice, seconds_in
 from orchestrator.console.rights import ADMIN
-from tests.integration.orchestrator.monitoring.test_dashboards import state
 from tests.support.chromium import CHROMIUM
+from tests.support.monitoring.clusters import state
 from tests.support.monitoring.served import Agent, Server, agent_of, running
 from tests.support.prometheus import Prometheus
 from tests.support.waiting import eventually

@@ -2,7 +2,6 @@
 
 import json
 import re
-import subprocess
 import time
 from pathlib import Path
 
@@ -18,27 +17,16 @@ from orchestrator.monitoring.settings import DASHBOARDS, RULES
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.metrics import manager_page
 from tests.support.managers.dispatcher_worlds import BACK, service, task
-from tests.support.metrics import PROMTOOL, samples
+from tests.support.metrics import samples
+from tests.support.monitoring.clusters import cluster
+from tests.support.monitoring.promtool import promtool
 from tests.support.prometheus import grafana_queries
-from tests.unit.orchestrator.prometheus.test_metrics import cluster
-
-
-def promtool(*words: str, programs: Path | None = None) -> None:
-    done = subprocess.run(
-        [programs / PROMTOOL if programs else PROMTOOL, *words],
-        cwd=Path(__file__).parent,
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.essential
 @pytest.mark.slow
 def test_the_alerts_fire_and_clear(programs: Path) -> None:
-    promtool("test", "rules", "rules_test.yaml", programs=programs)
+    promtool("test", "rules", str(Path(__file__).with_name("rules_test.yaml")), programs=programs)
 
 
 async def test_a_task_that_waits_for_its_data_raises_an_alert(tmp_path: Path, programs: Path) -> None:

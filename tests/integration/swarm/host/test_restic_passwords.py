@@ -7,7 +7,9 @@ import pytest
 from swarm.basics.errors import FailedPrecondition
 from swarm.host.process import run
 
-from tests.integration.swarm.host.test_restic import restic, version  # noqa: F401  each test runs with both versions
+from tests.support.volumes.restic import restic, version
+
+__all__ = ["version"]
 
 pytestmark = pytest.mark.slow
 

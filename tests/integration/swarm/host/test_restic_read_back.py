@@ -11,8 +11,8 @@ from swarm.host import restic as restic_module
 from swarm.host.process import Completed, run
 from swarm.v1.types_pb2 import ReadBack
 
-from tests.integration.swarm.host.test_restic import DAY, FaultyS3, content, faulty, restic, target, version
 from tests.support.repositories import flip_a_bit, packs_by_size, part_of
+from tests.support.volumes.restic import DAY, FaultyS3, content, faulty, restic, target, version
 
 __all__ = ["content", "faulty", "target", "version"]
 pytestmark = pytest.mark.slow

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from swarm.v1.types_pb2 import ReadBack
 
-from tests.integration.swarm.host.test_restic import DAY, content, restic, version
+from tests.support.volumes.restic import DAY, content, restic, version
 
 __all__ = ["content", "version"]
 pytestmark = pytest.mark.slow

@@ -2,7 +2,7 @@
 
 from swarm.v1 import types_pb2 as types
 
-from tests.simulation.volumes.ordinary.test_directories import running
+from tests.support.simulations.volumes.ordinary.one_program import running
 
 
 def test_only_a_task_with_the_same_storage_waits_for_the_old_writer() -> None:

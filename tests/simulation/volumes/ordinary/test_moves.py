@@ -6,7 +6,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import MoveServiceRequest
 
 from orchestrator.api.volumes.moves import move
-from tests.simulation.volumes.ordinary.test_directories import running
+from tests.support.simulations.volumes.ordinary.one_program import running
 from tests.support.simulations.volumes.ordinary.world import StorageWorld
 
 

@@ -3,7 +3,7 @@
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from tests.simulation.volumes.ordinary.test_directories import running
+from tests.support.simulations.volumes.ordinary.one_program import running
 from tests.support.simulations.volumes.ordinary.programs import Program, Storage
 
 pytestmark = pytest.mark.slow

@@ -1,9 +1,11 @@
 """A world whose agents run pods as `agent.tasks.pods` does, and the invariants of pods."""
 
+from collections.abc import Callable
 from typing import Any
 
 from swarm.specs.networking.networks import attachment_to, partner_of
 from swarm.specs.scheduling.declarations import is_singleton
+from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import Service, Task, TaskStatus
 
@@ -157,3 +159,29 @@ class PodWorld(StackWorld):
 
 def copy_of_status(status: TaskStatus) -> TaskStatus:
     return TaskStatus.FromString(status.SerializeToString())
+
+
+def deployed(stack: Stack, seed: int = 1, **options: Any) -> PodWorld:
+    world = PodWorld(seed, **options)
+    release(world, stack)
+    return world
+
+
+def release(world: PodWorld, stack: Stack, state: Any = stacks.RELEASE_STATE_SERVED) -> stacks.Release:
+    id_ = world.deploy(stack).id
+    world.finish()
+    found = next(each for each in world.releases if each.id == id_)
+    assert found.state == state, found
+    return found
+
+
+def watch(world: PodWorld, look: Callable[[], Any]) -> list[Any]:
+    """What `look` returns from now on, ten times a second."""
+    seen = []
+
+    def again() -> None:
+        seen.append(look())
+        world.after(0.1, again)
+
+    again()
+    return seen

@@ -21,8 +21,8 @@ from swarm.v1.stacks_pb2 import ReleaseCheck, ReleasePolicy
 from orchestrator.core.store import Decision
 from orchestrator.features.delivery.clones.keeping import OnProgress
 from orchestrator.stacks.model import Stack
-from tests.simulation.control_plane.test_clones import CloneWorld, with_database
 from tests.soak.facts import Probe, Problem, Reading, Span, Write
+from tests.support.simulations.control_plane.clones import CloneWorld, with_database
 from tests.support.simulations.control_plane.databases import DataWorld, service
 from tests.support.simulations.control_plane.health import findings_of
 from tests.support.simulations.control_plane.meters import Meters

@@ -143,3 +143,20 @@ class AnonymousWorld(World):
             del status.anonymous_volumes[:]
             status.anonymous_volumes.append(self.mounts[task_id])
         super().report(agent, task_id, status)
+
+
+def start_first(spec: types.ServiceSpec) -> None:
+    spec.update.order = types.UPDATE_ORDER_START_FIRST
+    spec.update.monitor.FromSeconds(5)
+
+
+def stop_first(spec: types.ServiceSpec) -> None:
+    spec.update.order = types.UPDATE_ORDER_STOP_FIRST
+
+
+def names_slot(spec: types.ServiceSpec) -> None:
+    spec.task.container.hostname = "member-{{.Task.Slot}}"
+
+
+def is_database(spec: types.ServiceSpec) -> None:
+    spec.labels["swarm.database"] = "true"

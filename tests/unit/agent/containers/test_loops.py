@@ -16,13 +16,12 @@ from agent.logs.rotation import Rotation
 from agent.plugins.keeper import PluginKeeper
 from agent.runtime.oci import OciRuntime
 from agent.standalone.records import Records
+from tests.support.agents.monitors import bundle, monitor
 from tests.support.agents.nodes import briefly
-from tests.support.agents.standalone import Host, request
+from tests.support.agents.standalone import Host, host, request
+from tests.support.agents.syslog import received, server, started, write
 from tests.support.supervision import FaultySupervisor
 from tests.support.waiting import until
-from tests.unit.agent.host.test_processes import bundle, monitor
-from tests.unit.agent.standalone.test_containers import host
-from tests.unit.agent.standalone.test_log_drivers import received, server, started, write
 
 __all__ = ["bundle", "host", "monitor", "server"]
 

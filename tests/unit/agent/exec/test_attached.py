@@ -12,7 +12,7 @@ from swarm.rpc import conversation as talk
 
 from agent.exec.attached import Attached
 from agent.runtime.interface import Terminal
-from tests.unit.agent.exec.test_sessions import ID, Client
+from tests.support.agents.exec_client import ID, Client
 
 
 async def attended(

@@ -3,8 +3,6 @@
 import errno
 import os
 import subprocess
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,29 +12,13 @@ from swarm.host import linux
 
 from agent.host import processes
 from agent.runtime.oci import OciRuntime
+from tests.support.agents.monitors import bundle, monitor
+
+__all__ = ["bundle", "monitor"]
 
 
 def refused(*_: object) -> Any:
     raise OSError(errno.EMFILE, "Too many open files")
-
-
-@pytest.fixture
-def bundle(tmp_path: Path) -> Path:
-    directory = tmp_path / "state/containers/t1/bundle"
-    directory.mkdir(parents=True)
-    (directory / "config.json").write_text("{}")
-    return directory
-
-
-@pytest.fixture
-def monitor(tmp_path: Path, bundle: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """What a container's monitor looks like from outside."""
-    files = tmp_path / "run/containers/t1"
-    files.mkdir(parents=True)
-    with subprocess.Popen([sys.executable, "-c", "import signal; signal.pause()", str(bundle)]) as process:
-        (files / "monitor.pid").write_text(f"{process.pid}\n")
-        yield process
-        process.kill()
 
 
 @pytest.mark.parametrize("file", ["", "monitor.pid", "stat", "cmdline"])

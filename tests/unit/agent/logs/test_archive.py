@@ -15,9 +15,9 @@ from agent.logs import compressed
 from agent.logs.archive import LogArchive
 from agent.logs.retention import Retention
 from agent.node.options import parse
+from tests.support.agents.log_files import collect, record
 from tests.support.clock import ManualClock
 from tests.support.waiting import until
-from tests.unit.agent.logs.test_reading import collect, record
 
 LINE = len(record(1, "a"))
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from agent.logs.last_line import last_line
-from tests.unit.agent.logs.test_reading import record
+from tests.support.agents.log_files import record
 
 
 def stderr(second: int, *lines: str) -> str:

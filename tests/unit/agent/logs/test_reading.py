@@ -2,10 +2,7 @@
 
 import asyncio
 import errno
-from collections.abc import AsyncIterator
-from contextlib import aclosing
 from pathlib import Path
-from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -15,27 +12,12 @@ from swarm.rules.long_lines import PIECE_BYTES
 from agent.host import inotify
 from agent.logs import reading
 from agent.logs.reading import Joiner, LogLine
+from tests.support.agents.log_files import collect, read, record
 from tests.support.effort import at_most_lines
 from tests.support.waiting import idle
 
 SECOND = 1_000_000_000
 BASE = 1_767_225_600 * SECOND  # 2026-01-01T00:00:00Z
-
-
-def record(second: int, text: str, *, stream: str = "stdout", tag: str = "F") -> str:
-    return f"2026-01-01T00:00:{second:02d}.500000000+00:00 {stream} {tag} {text}\n"
-
-
-async def read(path: Path, **options: Any) -> AsyncIterator[reading.LogLine]:
-    """Line by line."""
-    async with aclosing(reading.read(path, **options)) as batches:
-        async for batch in batches:
-            for line in batch:
-                yield line
-
-
-async def collect(path: Path, **options: object) -> list[str]:
-    return [line.line.decode() async for line in read(path, **options)]
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -16,18 +16,11 @@ import pytest
 from agent.node.docker_socket import KEEPER, SERVER, DockerSocket
 from agent.node.options import Options
 from agent.node.stand_in import stand_in
+from tests.support.agents.daemons import PROGRAM, answer, options
 from tests.support.waiting import idle, until
 
-# Serves one client, and says which process it is.
-PROGRAM = """
-import os, socket, sys
-options = dict(zip(sys.argv[1::2], sys.argv[2::2]))
-listening = socket.socket(fileno=int(options["--socket-fd"]))
-listening.setblocking(True)
-os.write(int(options["--ready-fd"]), b"ready\\n")
-client, _ = listening.accept()
-client.sendall(str(os.getpid()).encode())
-"""
+__all__ = ["options"]
+
 # Serves all clients of both sockets.
 LASTING = """
 import os, select, socket, sys
@@ -40,15 +33,6 @@ while True:
 """
 
 
-@pytest.fixture
-def options(tmp_path: Path) -> Iterator[Options]:
-    (tmp_path / "run").mkdir()
-    yield Options(state=tmp_path / "state", run=tmp_path / "run", docker_socket=tmp_path / "docker.sock")
-    for name in (KEEPER, SERVER):
-        with suppress(FileNotFoundError, ProcessLookupError):
-            os.kill(int((tmp_path / "run" / name).read_text().split()[0]), signal.SIGKILL)
-
-
 @asynccontextmanager
 async def serving(options: Options, program: str = PROGRAM) -> AsyncIterator[asyncio.Task[None]]:
     """As `swarmd` does it, until the end of the block."""
@@ -58,15 +42,6 @@ async def serving(options: Options, program: str = PROGRAM) -> AsyncIterator[asy
         yield serving
     serving.cancel()
     await asyncio.wait([serving])
-
-
-async def answer(options: Options) -> bytes:
-    assert options.docker_socket is not None
-    reader, writer = await asyncio.open_unix_connection(options.docker_socket)
-    try:
-        return await reader.read()
-    finally:
-        writer.close()
 
 
 async def test_each_client_is_answered_though_the_process_ends(options: Options) -> None:

@@ -17,9 +17,8 @@ from agent.node.fitness import disks, tunnels, watch
 from agent.node.paths import neighbours_of
 from agent.session.mirror_file import MirrorFile
 from tests.support.agents.fakes import assignments, make_revision, make_task
-from tests.support.agents.nodes import Node
+from tests.support.agents.nodes import Node, SlowDisk
 from tests.support.waiting import eventually, until
-from tests.unit.agent.node.test_leaving import SlowDisk
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-import threading
 from collections.abc import AsyncIterator, Callable
 from functools import partialmethod
 from pathlib import Path
@@ -23,7 +22,7 @@ from agent.session.mirror import Mirror, Self
 from agent.session.mirror_file import MirrorEntry, MirrorFile
 from orchestrator.cli.commands.swarm import membership as commands
 from tests.support.agents.fakes import FakeDataPlane, assignments, make_revision, make_task, mirror_of
-from tests.support.agents.nodes import Node
+from tests.support.agents.nodes import Node, SlowDisk
 from tests.support.waiting import idle, until
 
 
@@ -49,22 +48,6 @@ class Receiver:
             apply_proxy=lambda _: asyncio.sleep(0),
             acknowledge=lambda _: None,
         )
-
-
-class SlowDisk:
-    """Blocks calls until `resume` is set; `busy` once there is one."""
-
-    def __init__(self, function: Callable[..., Any]) -> None:
-        self._function = function
-        self._loop = asyncio.get_running_loop()
-        self.busy, self.resume = asyncio.Event(), threading.Event()
-        self.calls: list[Any] = []
-
-    def __call__(self, *arguments: Any) -> Any:
-        self.calls.append(arguments)
-        self._loop.call_soon_threadsafe(self.busy.set)
-        self.resume.wait(10)
-        return self._function(*arguments)
 
 
 async def test_assignments_that_are_written_while_the_node_leaves_bring_no_new_tasks(

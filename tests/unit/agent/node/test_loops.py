@@ -19,13 +19,12 @@ from agent.node.member import JoinedNode
 from agent.node.options import Options
 from agent.node.paths import PathProbes
 from agent.node.record import NodeFile, NodeRecord
+from tests.support.agents.daemons import PROGRAM, answer, daemon_of, options
 from tests.support.agents.fakes import assignments, make_revision, make_task, mirror_of
 from tests.support.agents.nodes import Node
 from tests.support.managers.certificates import MANAGER
 from tests.support.supervision import FaultySupervisor
 from tests.support.waiting import TIMEOUT, until
-from tests.unit.agent.node.test_docker_socket import PROGRAM, answer, options
-from tests.unit.agent.test_daemon import daemon_of
 
 __all__ = ["options"]
 

@@ -12,8 +12,7 @@ from swarm.enrolment.renewal import Renewal
 from swarm.identity.peers import Peer, Role, TlsFiles
 
 from agent.node.manager_process import ManagerProcess
-from agent.node.member import JoinedNode
-from tests.support.agents.nodes import WORKER, Node, Renewals, wanted
+from tests.support.agents.nodes import WORKER, Node, Renewals, manager_of, wanted
 from tests.support.managers.certificates import MANAGER
 from tests.support.waiting import until
 
@@ -29,13 +28,6 @@ def renewals(monkeypatch: pytest.MonkeyPatch, node: Node, role: int) -> Renewals
     made = Renewals(node, MANAGER if role == MANAGER else WORKER)
     monkeypatch.setattr(Renewal, "renew", made.renew)
     return made
-
-
-async def manager_of(member: JoinedNode) -> ManagerProcess:
-    async with asyncio.timeout(30):
-        await until(lambda: member.role.manager is not None)
-        await member.role.manager.ready.wait()
-    return member.role.manager
 
 
 async def test_a_new_session_reports_published_ports_that_host_processes_use(node: Node) -> None:

@@ -10,10 +10,9 @@ from swarm.host.summary import SUMMARY_FILE, NodeSummary, SummaryFile, read_summ
 from swarm.identity.peers import TlsFiles
 
 from agent.node.member import JoinedNode
-from tests.support.agents.nodes import WORKER, Node, Renewals, wanted
+from tests.support.agents.nodes import WORKER, Node, Renewals, manager_of, wanted
 from tests.support.managers.certificates import MANAGER
 from tests.support.waiting import until
-from tests.unit.agent.node.test_role import manager_of
 
 
 @pytest.fixture

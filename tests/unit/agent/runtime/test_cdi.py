@@ -14,8 +14,8 @@ from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from agent.runtime.cdi import MAX_NAMES, CdiFiles, check_mounts, device_nodes
 from agent.runtime.spec.access import apply_cdi_edits
 from agent.runtime.spec.document import specification
+from tests.support.agents.runtime_specs import HOST, ROOT, SETTINGS
 from tests.support.cdi import write_gpus
-from tests.unit.agent.runtime.spec.test_document import HOST, ROOT, SETTINGS
 
 GPU = "nvidia.com/gpu"
 COMMON = {

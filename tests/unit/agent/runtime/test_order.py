@@ -9,7 +9,7 @@ from swarm.v1.containers_pb2 import HostAccess
 from agent.runtime.order import Rank, share_of
 from agent.runtime.spec.access import with_access
 from agent.runtime.spec.document import specification
-from tests.unit.agent.runtime.spec.test_document import HOST, ROOT, SETTINGS, document
+from tests.support.agents.runtime_specs import HOST, ROOT, SETTINGS, document
 
 MIB = 1 << 20
 MEMORY = 2000 * MIB

@@ -29,15 +29,10 @@ from agent.containers.events import CREATED, EXITED, PAUSED, RUNNING
 from agent.host.layout import ContainerOwner
 from agent.standalone import changes, launch
 from agent.standalone.containers import StandaloneContainers
-from tests.support.agents.standalone import Host, records, request, volume
+from tests.support.agents.standalone import Host, host, records, request, volume
 from tests.support.waiting import until
 
-
-@pytest.fixture
-async def host(tmp_path: Path) -> AsyncIterator[Host]:
-    host = Host(tmp_path)
-    yield host
-    await host.close()
+__all__ = ["host"]
 
 
 async def started(agent: StandaloneContainers, name: str = "web", **spec: object) -> str:

@@ -7,9 +7,8 @@ import pytest
 from swarm.basics.errors import FailedPrecondition
 
 from agent.runtime.cdi import CdiFiles
-from tests.support.agents.standalone import Host, request
+from tests.support.agents.standalone import Host, host, request
 from tests.support.cdi import write_gpus
-from tests.unit.agent.standalone.test_containers import host
 
 __all__ = ["host"]
 

@@ -6,8 +6,7 @@ from swarm.basics.errors import NotFound, to_status
 from swarm.v1.containers_pb2 import ContainerRequest
 
 from agent.images.changes import ChangedPath, ChangeKind
-from tests.support.agents.standalone import Host, Images, request
-from tests.unit.agent.standalone.test_containers import host
+from tests.support.agents.standalone import Host, Images, host, request
 
 __all__ = ["host"]
 LATIN_1 = b"/caf\xe9".decode(errors="surrogateescape")

@@ -13,8 +13,7 @@ from swarm.v1.types_pb2 import VolumeSpec
 
 from agent.standalone import changes
 from agent.standalone.validation import check_known_sysctls
-from tests.support.agents.standalone import Host, records, request, volume
-from tests.unit.agent.standalone.test_containers import host
+from tests.support.agents.standalone import Host, host, records, request, volume
 
 __all__ = ["host"]
 

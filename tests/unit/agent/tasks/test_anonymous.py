@@ -18,8 +18,10 @@ from agent.tasks import anonymous
 from agent.volumes import discarding
 from agent.volumes.discarding import Discarder
 from tests.support.agents.fakes import make_revision, make_task, mirror_of
+from tests.support.agents.tasks import RUNNING, SHUTDOWN, Agents, agents
 from tests.support.waiting import until
-from tests.unit.agent.tasks.test_tasks import RUNNING, SHUTDOWN, Agents, agents  # noqa: F401
+
+__all__ = ["agents"]
 
 NAME = lasting_name(make_task(), "/data")
 
@@ -27,7 +29,7 @@ NAME = lasting_name(make_task(), "/data")
 class Node:
     """Runs tasks of an image with `VOLUME /data` and `VOLUME /var/log`."""
 
-    def __init__(self, agents: Agents, image: Path) -> None:  # noqa: F811
+    def __init__(self, agents: Agents, image: Path) -> None:
         self.agents, self.host, self.image, self.revision = agents, agents.host, image, make_revision()
         self.tasks: dict[str, types.Task] = {}
 
@@ -57,7 +59,7 @@ class Node:
 
 
 @pytest.fixture
-def node(agents: Agents, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:  # noqa: F811
+def node(agents: Agents, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     images, root, mount = agents.host.images, tmp_path / "image", agents.host.images.mount
     (root / "data").mkdir(parents=True)
     images.image = replace(images.image, config=replace(images.image.config, volumes=("/data", "/var/log")))

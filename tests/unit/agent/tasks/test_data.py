@@ -16,16 +16,15 @@ from agent.session.mirror import Mirror
 from agent.tasks import data
 from agent.volumes import file_lists, upgrades
 from agent.volumes.listing import Settled
-from agent.volumes.replication import capture
 from tests.support.agents.fakes import make_revision, make_task, mirror_of
+from tests.support.agents.readiness import CHECKED, Program
+from tests.support.agents.tasks import RUNNING, SNAPSHOT, Agents, agents, contents, rows
 from tests.support.waiting import until
-from tests.unit.agent.tasks.test_readiness import CHECKED, Program
-from tests.unit.agent.tasks.test_tasks import RUNNING, Agents, agents  # noqa: F401
 
-# ruff: noqa: F811 – the fixture is imported
+__all__ = ["agents", "rows"]
+
 
 pytestmark = pytest.mark.slow
-SNAPSHOT = superseded_volume("data", 1000)
 
 
 def world(desired: types.TaskState.ValueType = RUNNING, **upgrade: bool) -> Mirror:
@@ -35,24 +34,6 @@ def world(desired: types.TaskState.ValueType = RUNNING, **upgrade: bool) -> Mirr
     task.expected.ports.append(3306)
     mount = types.Mount(type=types.MOUNT_TYPE_VOLUME, source="data", target="/data")
     return mirror_of(make_revision(types.ContainerSpec(image="web", mounts=[mount])), task)
-
-
-@pytest.fixture
-async def rows(agents: Agents, monkeypatch: pytest.MonkeyPatch) -> Path:
-    async def settle(*_: object) -> Settled:
-        return Settled()  # without a sync of the machine's disk, no file is settled
-
-    monkeypatch.setattr(capture, "settle", settle)
-    monkeypatch.setattr(data, "has_sent_data", AsyncMock(return_value=False))
-    monkeypatch.setattr(data, "count_traffic", AsyncMock())
-    await agents.host.volumes.create(types.VolumeSpec(name="data"))
-    (path := agents.host.volumes.path("data") / "rows").write_text("old")
-    return path
-
-
-def contents(rows: Path) -> list[str]:
-    """Of the volume, and then of those beside it, the oldest first."""
-    return [path.read_text() for path in sorted(rows.parent.parent.glob("data*/rows"))]
 
 
 async def started(agents: Agents, **upgrade: bool) -> None:

@@ -7,10 +7,10 @@ from agent.runtime.interface import BindMount, ContainerPhase
 from agent.session.mirror import Mirror
 from agent.volumes.leases import NoLease
 from tests.support.agents.fakes import FakeContainer, FakeHost, make_revision, make_task, mirror_of
+from tests.support.agents.tasks import RUNNING, SHUTDOWN, Agents, agents
 from tests.support.waiting import until
-from tests.unit.agent.tasks.test_tasks import RUNNING, SHUTDOWN, Agents, agents  # noqa: F401
 
-# ruff: noqa: F811 – the fixture is imported
+__all__ = ["agents"]
 
 
 def world(desired: types.TaskState.ValueType = RUNNING, timeout: float = 0) -> Mirror:

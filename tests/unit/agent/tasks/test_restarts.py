@@ -12,8 +12,10 @@ from swarm.v1 import types_pb2 as types
 from agent.runtime.interface import ContainerPhase, ExecResult
 from agent.tasks.supervisor import TaskSupervisor
 from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
+from tests.support.agents.tasks import RUNNING, SHUTDOWN, Agents, agents
 from tests.support.waiting import until
-from tests.unit.agent.tasks.test_tasks import RUNNING, SHUTDOWN, Agents, agents  # noqa: F401 – a fixture
+
+__all__ = ["agents"]
 
 FAILED = types.TASK_STATE_FAILED
 CHECKED = {"container": {"health": {"test": ["CMD", "check"], "retries": 1}}}
@@ -53,7 +55,7 @@ class Node:
 
 
 @pytest.fixture
-def node(agents: Agents) -> Node:  # noqa: F811
+def node(agents: Agents) -> Node:
     return Node(agents)
 
 

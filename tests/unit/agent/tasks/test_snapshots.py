@@ -11,11 +11,11 @@ from swarm.v1 import types_pb2 as types
 from agent.session.mirror import Mirror
 from agent.volumes import upgrades
 from tests.support.agents.fakes import make_revision, make_task, mirror_of
+from tests.support.agents.tasks import RUNNING, SNAPSHOT, Agents, agents, contents, rows
 from tests.support.waiting import until
-from tests.unit.agent.tasks.test_data import SNAPSHOT, contents, rows  # noqa: F401
-from tests.unit.agent.tasks.test_tasks import RUNNING, Agents, agents  # noqa: F401
 
-# ruff: noqa: F811 – the fixtures are imported
+__all__ = ["agents", "rows"]
+
 
 pytestmark = pytest.mark.slow
 

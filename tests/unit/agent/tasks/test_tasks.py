@@ -2,8 +2,6 @@
 
 import asyncio
 import errno
-from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,40 +15,14 @@ from agent.images.peers.acquisition import Undelivered
 from agent.runtime.interface import ContainerState, ExecResult
 from agent.session.mirror import Mirror, NotOnNode
 from agent.tasks.records import TaskRecord, TaskRecords
-from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes import guard
 from agent.volumes.leases import NoLease
-from tests.support.agents.fakes import FakeHost, make_revision, make_task, mirror_of
+from tests.support.agents.fakes import make_revision, make_task, mirror_of
+from tests.support.agents.tasks import RUNNING, SHUTDOWN, Agents, agents
 from tests.support.nesting import nest
 from tests.support.waiting import idle, until
 
-RUNNING, SHUTDOWN = types.TASK_STATE_RUNNING, types.TASK_STATE_SHUTDOWN
-
-
-class Agents:
-    """Starts agent processes on one host, one after the other."""
-
-    def __init__(self, host: FakeHost) -> None:
-        self.host = host
-        self.current: TaskSupervisor | None = None
-
-    async def start(self) -> TaskSupervisor:
-        await self.kill()
-        self.current = self.host.supervisor()
-        await self.current.prepare_recovery()
-        return self.current
-
-    async def kill(self) -> None:
-        if self.current is not None:
-            await self.current.close()
-            self.current = None
-
-
-@pytest.fixture
-async def agents(tmp_path: Path) -> AsyncIterator[Agents]:
-    agents = Agents(FakeHost(tmp_path))
-    yield agents
-    await agents.kill()
+__all__ = ["agents"]
 
 
 def world(*tasks: types.Task, container: types.ContainerSpec | None = None, index: int = 1) -> Mirror:

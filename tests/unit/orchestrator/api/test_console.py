@@ -1,9 +1,9 @@
 """`swarmctl console` and the route option `login`, through the commands."""
 
-# ruff: noqa: F811  the fixture is imported
-
+from tests.support.cli.routed_services import Swarm, swarm
 from tests.support.https.proxy_node import certificate
-from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
+
+__all__ = ["swarm"]
 
 
 def said(swarm: Swarm, line: str, *, fails: bool = False) -> str:

@@ -8,9 +8,8 @@ from swarm.v1.overview_pb2 import ExplainServiceRequest, ExplainServiceResponse,
 from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.core.store import Change, Create, SetTaskStatus, Update, copy_of
 from orchestrator.features.findings import Observed, all_findings
-from tests.support.managers.api import CONTEXT, Api, web
-
-GIB = 1 << 30
+from tests.support.managers.api import CONTEXT, Api
+from tests.support.managers.api_objects import GIB, service, task, worker
 
 
 @pytest_asyncio.fixture
@@ -31,30 +30,6 @@ async def reported(api: Api) -> list[str]:
         for each in answer.findings
         if each.kind != "few-managers"
     ]
-
-
-def worker(name: str, number: int, **spec: types.Availability.ValueType) -> types.Node:
-    node = types.Node(
-        id=f"id-{name}", number=number, role=types.NODE_ROLE_WORKER, spec=types.NodeSpec(name=name, **spec)
-    )
-    node.status.state = types.NODE_STATE_READY
-    node.description.resources.memory_bytes = GIB
-    return node
-
-
-def service(api: Api, name: str = "web", replicas: int = 2) -> tuple[types.Service, list[Change]]:
-    spec = web(name, replicas=replicas)
-    made = types.Service(id=f"id-{name}", spec=spec, revision_id=f"r-{name}")
-    revision = types.ServiceRevision(id=f"r-{name}", service_id=made.id, number=1, spec=spec)
-    return made, [Create(made), Create(revision)]
-
-
-def task(slot: int, state: types.TaskState.ValueType, node_id: str = "m1", name: str = "web") -> types.Task:
-    made = types.Task(
-        id=f"{name}-{slot}", service_id=f"id-{name}", revision_id=f"r-{name}", service_name=name, slot=slot
-    )
-    made.node_id, made.desired_state, made.status.state = node_id, types.TASK_STATE_RUNNING, state
-    return made
 
 
 async def test_a_healthy_swarm_has_no_findings(api: Api) -> None:

@@ -1,7 +1,5 @@
 """`swarm resume` and the updates that came with the snapshot."""
 
-# ruff: noqa: F811  the fixture is imported
-
 import pytest
 from swarm.rules.feature_levels import RESTORED_LABEL
 from swarm.rules.restores import isolating_from
@@ -10,7 +8,9 @@ from swarm.v1.types_pb2 import UPDATE_STATE_UPDATING
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.queries.update_status import set_status
 from orchestrator.core.store import Update, copy_of
-from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
+from tests.support.cli.routed_services import Swarm, swarm
+
+__all__ = ["swarm"]
 
 
 @pytest.mark.slow

@@ -2,19 +2,17 @@
 
 import contextlib
 import re
-import shlex
 from collections.abc import Iterator
 from functools import cache
 from itertools import takewhile
 from pathlib import Path
-from typing import Any
 
 import pytest
 import typer
 
-from orchestrator.cli.main import root_command
 from tests import ROOT, command_reference
 from tests.support import postgres
+from tests.support.cli.parsing import parse
 from tests.support.manual import BLOCK, COMMENT, PRINTED_ADVICE, command_at
 
 DOCUMENTS = [
@@ -44,21 +42,6 @@ def commands_in(text: str) -> Iterator[str]:
     for block in BLOCK.findall(text):
         for line in PRINTED_ADVICE.sub("", block).replace("\\\n", " ").splitlines():
             yield from COMMAND.findall(COMMENT.sub("", line))
-
-
-def parse(line: str) -> None:
-    """Parses a command as the program does, but runs nothing. Raises the error that the program would print."""
-    name, *rest = takewhile(lambda word: word[:1] not in list("|&;<>"), shlex.split(line))
-    command: Any = root_command()
-    context = None
-    while True:
-        with pytest.MonkeyPatch.context() as patch:  # other tests get the same commands
-            for parameter in command.params:
-                patch.setattr(parameter, "callback", None)  # that of --install-completion would change this machine
-            context = command.make_context(name, rest, parent=context)
-        if not hasattr(command, "resolve_command"):
-            return
-        name, command, rest = command.resolve_command(context, [*context._protected_args, *context.args])
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,6 @@ from swarm.identity.peers import Role, TlsFiles
 from swarm.rules.feature_levels import OLDEST
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
-from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 
 from orchestrator.cli.formatting import output
@@ -30,13 +29,11 @@ from orchestrator.client.caller import Caller
 from orchestrator.client.failover import Effects, Policy
 from orchestrator.client.session import Session
 from orchestrator.client.target import Endpoint, Endpoints
+from tests.support.cli.responses import CREATED, at_level, create
 from tests.support.cli.scripted import Result, Script, Served
 from tests.support.managers.certificates import TestAuthority
 
 Serve = Callable[..., Served]
-
-
-CREATED = control.CreateServiceResponse(service=types.Service(id="x"))
 
 
 class Time:
@@ -57,14 +54,6 @@ def caller(
 ) -> Caller[ControlStub]:
     endpoints = tuple(Endpoint(path.parent.name, str(path)) for path in sockets)
     return Caller(endpoints, ControlStub, Policy(failover_timeout=5.0), effects=Time().effects())
-
-
-def at_level(level: int) -> control.GetClusterResponse:
-    return control.GetClusterResponse(cluster=types.Cluster(feature_level=level))
-
-
-def create(managers: Caller[ControlStub]) -> control.CreateServiceResponse:
-    return managers.call(lambda stub: stub.CreateService, control.CreateServiceRequest())
 
 
 def test_a_dead_socket_is_passed_over(serve: Serve, tmp_path: Path) -> None:

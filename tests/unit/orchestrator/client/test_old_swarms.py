@@ -12,8 +12,8 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, Cluster, Node
 from orchestrator.client.session import Session
 from orchestrator.client.target import THIS_HOST, Endpoint, Endpoints
 from orchestrator.docker_api.remote import RemoteManagers
+from tests.support.cli.responses import CREATED, at_level, create
 from tests.support.cli.scripted import Result, Script, Served
-from tests.unit.orchestrator.client.test_caller import CREATED, at_level, create
 
 
 def endpoint_of(served: Served) -> Endpoint:

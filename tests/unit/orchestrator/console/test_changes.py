@@ -16,9 +16,9 @@ from orchestrator.client.target import Target
 from orchestrator.console.site import UserSite
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from tests.support.confirmations import answer, ask, confirm, get, text
+from tests.support.console.pages import words_in
 from tests.support.managers.api import ServedApi, web
 from tests.support.members import served_to_members
-from tests.unit.orchestrator.console.test_pages import words_in
 
 pytestmark = pytest.mark.slow
 

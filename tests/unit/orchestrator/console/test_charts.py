@@ -15,7 +15,7 @@ from swarm.v1.traffic_pb2 import Responses
 from orchestrator.console.chart import HEIGHT, MAX_STEPS, UNITS, Timeline, Unit, chart, ticks
 from orchestrator.console.pages.service import service_page
 from orchestrator.console.reading import ServiceDetails
-from tests.unit.orchestrator.console.test_pages import NOW, summary, words_in
+from tests.support.console.pages import NOW, summary, words_in
 
 
 @given(st.sampled_from(list(UNITS.values())), st.floats(1, 1e7))

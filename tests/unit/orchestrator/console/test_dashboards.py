@@ -13,8 +13,9 @@ from orchestrator.console.dashboards.page import dashboard_page
 from orchestrator.console.dashboards.reading import DashboardChoice
 from orchestrator.console.guard import Guard
 from orchestrator.console.rights import ADMIN
-from tests.unit.orchestrator.console.test_pages import words_in
-from tests.unit.orchestrator.console.test_site import Browser, browser, guard, served, text
+from tests.support.confirmations import text
+from tests.support.console.browser import Browser, browser, guard, served
+from tests.support.console.pages import words_in
 
 __all__ = ["browser", "guard", "served"]
 DAY = 86400

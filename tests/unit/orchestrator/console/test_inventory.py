@@ -15,8 +15,8 @@ from orchestrator.console.inventory import read_files, read_stacks
 from orchestrator.console.pages.inventory import files_page, images_page, stacks_page, volumes_page
 from orchestrator.console.rights import ADMIN
 from orchestrator.core.store import Create
+from tests.support.console.pages import words_in
 from tests.support.managers.api import DIGEST, ServedApi, web
-from tests.unit.orchestrator.console.test_pages import words_in
 
 
 def test_stacks_secrets_and_configs_name_their_services(tmp_path: Path) -> None:

@@ -1,7 +1,6 @@
 """What the pages of the dashboard say."""
 
 import json
-import re
 from contextlib import aclosing
 
 from swarm.basics.clock import timestamp
@@ -18,40 +17,9 @@ from orchestrator.console.markup import Page, breakable, join, tag
 from orchestrator.console.pages.node import node_page
 from orchestrator.console.pages.overview import findings_page, overview
 from orchestrator.console.pages.service import service_page
-from orchestrator.console.reading import Cluster, NamedTask, NodeDetails, ServiceDetails, without_past_runs
+from orchestrator.console.reading import NamedTask, NodeDetails, ServiceDetails, without_past_runs
 from orchestrator.console.rights import ADMIN, VIEWER
-
-NOW = 1_700_000_000.0
-
-
-def task(
-    name: str, state: types.TaskState.ValueType = types.TASK_STATE_RUNNING, node: str = "n1", **status: str
-) -> NamedTask:
-    service, _, slot = name.partition(".")
-    made = types.Task(id=f"id-{name}", service_id=service, service_name=service, slot=int(slot), node_id=node)
-    made.desired_state = types.TASK_STATE_RUNNING
-    made.status.MergeFrom(types.TaskStatus(state=state, **status))  # type: ignore[arg-type]
-    return NamedTask(made, control.TaskNames(task=name, node=node))
-
-
-def summary(name: str, desired: int, healthy: int, problem: str = "") -> control.ServiceSummary:
-    spec = types.ServiceSpec(name=name)
-    spec.mode.replicated.replicas = desired
-    service = types.Service(id=name, spec=spec)
-    return control.ServiceSummary(service=service, desired=desired, running=healthy, healthy=healthy, problem=problem)
-
-
-def cluster(*tasks: NamedTask, **fields: object) -> Cluster:
-    nodes = [types.Node(id=id_, spec=types.NodeSpec(name=id_)) for id_ in ("n1", "n2")]
-    for node in nodes:
-        node.status.state = types.NODE_STATE_READY
-    info = control.GetInfoResponse(leader_id="n1")
-    return Cluster(info, nodes, tasks=tasks, **fields)  # type: ignore[arg-type]
-
-
-def words_in(html: str) -> str:
-    """The text that users see."""
-    return " ".join(re.sub(r"<[^>]*>", " ", html.replace("<wbr>", "")).split())
+from tests.support.console.pages import NOW, cluster, summary, task, words_in
 
 
 def point(

@@ -7,8 +7,8 @@ from swarm.v1 import stacks_pb2 as stacks
 from orchestrator.console.pages.release import release_page
 from orchestrator.console.reading import read_release
 from orchestrator.core.store import Create
+from tests.support.console.pages import words_in
 from tests.support.managers.api import ServedApi, web
-from tests.unit.orchestrator.console.test_pages import words_in
 
 
 def release(number: int, state: stacks.ReleaseState.ValueType, *services: str) -> stacks.Release:

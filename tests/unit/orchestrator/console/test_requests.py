@@ -7,7 +7,7 @@ from swarm.v1.stacks_pb2 import StackRequest
 from orchestrator.console.pages.stack import stack_page
 from orchestrator.console.reading import StackDetails
 from orchestrator.console.rights import ADMIN, VIEWER, Rights
-from tests.unit.orchestrator.console.test_pages import NOW, words_in
+from tests.support.console.pages import NOW, words_in
 
 
 @pytest.mark.parametrize("rights", [ADMIN, VIEWER])

@@ -4,75 +4,24 @@ import gzip
 import json
 import re
 import zlib
-from collections.abc import Iterator
 from contextlib import aclosing
-from functools import partial
-from pathlib import Path
-from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import pytest
-from swarm.http.messages import Document, MultiMap, Request, sent
+from swarm.http.messages import MultiMap, Request
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.client.objects import change_service, get_service
 from orchestrator.client.session import Session
-from orchestrator.client.target import Endpoints, Target
+from orchestrator.client.target import Endpoints
 from orchestrator.console.guard import Guard
 from orchestrator.console.layout import SECTIONS
 from orchestrator.console.site import UserSite
 from orchestrator.core.store import Remove, kinds
 from tests.support.confirmations import fields_of, text
+from tests.support.console.browser import FRONT, Browser, browser, guard, served
 from tests.support.managers.api import ServedApi, web
 
-HOST = "127.0.0.1:8080"
-FRONT = "/place/"
-
-
-class Browser:
-    """Sends requests to the site, with the cookie that it got."""
-
-    def __init__(self, guard: Guard, site: UserSite) -> None:
-        self.handle = partial(guard.handle, site)
-        self.headers = {"host": HOST}
-
-    async def open(self, link: str) -> Document:
-        parts = urlsplit(link)
-        answer = await self.get(parts.path.removeprefix(FRONT), **dict([parts.query.split("=", 1)]))
-        if "Set-Cookie" in answer.headers:
-            self.headers["cookie"] = answer.headers["Set-Cookie"].partition(";")[0]
-        return answer
-
-    async def get(self, path: str, **query: str) -> Document:
-        return await self.handle(Request("GET", FRONT + path, MultiMap(query), MultiMap(self.headers)))
-
-    async def ask(self, **form: str) -> Document:
-        """The page that follows a button."""
-        moved = await self.get("change", **form)
-        return await self.get("change", **dict(parse_qsl(urlsplit(moved.headers["Location"]).query)))
-
-    async def post(self, path: str, origin: str = f"http://{HOST}", **form: str) -> Document:
-        headers = {**self.headers, "origin": origin}
-        return await self.handle(
-            Request("POST", FRONT + path, MultiMap(), MultiMap(headers), sent(urlencode(form).encode()))
-        )
-
-
-@pytest.fixture
-def served(tmp_path: Path) -> Iterator[ServedApi]:
-    with ServedApi(tmp_path / "control.sock") as served:
-        served.call("CreateService", control.CreateServiceRequest(spec=web()))
-        yield served
-
-
-@pytest.fixture
-def guard() -> Guard:
-    tokens = iter(("link", "session", "place"))
-    return Guard(lambda: next(tokens))
-
-
-@pytest.fixture
-def browser(served: ServedApi, guard: Guard) -> Browser:
-    return Browser(guard, UserSite(lambda: Session(Target(host=served.host).find()), now=served.api.clock.wall))
+__all__ = ["browser", "guard", "served"]
 
 
 def replicas(served: ServedApi) -> int:

@@ -15,7 +15,7 @@ from orchestrator.console.pages.domains import domains_page
 from orchestrator.console.pages.stack import stack_page
 from orchestrator.console.reading import StackDetails
 from orchestrator.console.rights import ADMIN, VIEWER, Rights
-from tests.unit.orchestrator.console.test_pages import NOW, words_in
+from tests.support.console.pages import NOW, words_in
 
 
 def test_a_rollback_is_offered_for_releases_that_served_to_users_who_deploy() -> None:

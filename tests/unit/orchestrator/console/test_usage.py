@@ -12,7 +12,7 @@ from orchestrator.console.pages.overview import overview
 from orchestrator.console.pages.service import service_page
 from orchestrator.console.reading import NodeDetails, ServiceDetails
 from orchestrator.console.usage import Usage, between
-from tests.unit.orchestrator.console.test_pages import NOW, cluster, summary, task, words_in
+from tests.support.console.pages import NOW, cluster, summary, task, words_in
 
 GB = 10**9
 

@@ -1,6 +1,5 @@
 """An update from one of Docker's clients changes only what the client has changed."""
 
-import json
 from collections.abc import Callable
 from typing import Any
 
@@ -9,11 +8,10 @@ from swarm.specs.comparison import changed_settings
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import ServiceSummary
 
-from orchestrator.docker.info import NEWEST
-from orchestrator.docker.loose import parse, put, taken
+from orchestrator.docker.loose import put, taken
 from orchestrator.docker.parts import CONTAINER_SPEC, Json
-from orchestrator.docker.service_spec import shown_spec, with_defaults, with_policies
-from orchestrator.docker.service_updates import updated_spec
+from orchestrator.docker.service_spec import shown_spec, with_defaults
+from tests.support.docker_api.service_updates import plain, sent
 
 START_FIRST = types.UPDATE_ORDER_START_FIRST
 type Read = Callable[[ServiceSummary], Json]
@@ -46,17 +44,8 @@ def site(**settings: Any) -> ServiceSummary:
     return ServiceSummary(service=types.Service(spec=spec), safe_order=START_FIRST)
 
 
-def plain(summary: ServiceSummary) -> Json:
-    return with_policies(shown_spec(summary.service.spec))
-
-
 def inspected(summary: ServiceSummary) -> Json:
     return with_defaults(shown_spec(summary.service.spec), summary)
-
-
-def sent(document: Json, summary: ServiceSummary, api: tuple[int, int] = NEWEST) -> types.ServiceSpec:
-    networks = [types.Network(id="back", spec={"name": "s_back"})]
-    return updated_spec(parse(json.dumps(document).encode()), summary, networks, api)
 
 
 @pytest.mark.parametrize("read", [plain, inspected])

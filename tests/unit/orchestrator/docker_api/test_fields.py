@@ -28,6 +28,7 @@ from agent.runtime.spec.document import specification
 from orchestrator.docker.containers import CONFIG, CONFIG_IF_SET, HOST_CONFIG, HOST_CONFIG_IF_SET
 from orchestrator.docker.table import FIELDS
 from orchestrator.docker_api.apis import api_of_node
+from tests.support.agents.runtime_specs import HOST, ROOT, SETTINGS
 from tests.support.docker_api.calls import ask
 from tests.support.docker_api.fields import (
     BODIES,
@@ -39,7 +40,6 @@ from tests.support.docker_api.fields import (
     Refused,
     Warned,
 )
-from tests.unit.agent.runtime.spec.test_document import HOST, ROOT, SETTINGS
 
 FACTS = replace(HOST, cgroup_version_2=False)
 

@@ -10,8 +10,8 @@ from swarm.http.messages import RawStream
 from swarm.v1.control_pb2_grpc import add_ControlServicer_to_server
 
 from orchestrator.docker_api.buildkit import tunnels
+from tests.support.servicers import Lingering
 from tests.support.waiting import TIMEOUT
-from tests.unit.swarm.rpc.test_stopping import Lingering
 
 
 async def test_cancelled_calls_end_before_their_server(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,7 @@ from orchestrator.core.store.store import MAX_RECORDED
 from orchestrator.features.findings.cluster.faults import MISSES_FOR_WARNING, state_findings
 from orchestrator.features.findings.finding import Observed
 from orchestrator.manager.comparison import ManagerStateService, StateComparer
-from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import World, node
+from tests.support.managers.dispatcher_worlds import World, node
 
 pytestmark = pytest.mark.virtual_time
 

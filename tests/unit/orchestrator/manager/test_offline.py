@@ -14,7 +14,7 @@ from swarm.v1.users_pb2 import Credential, IdentityProvider, User
 
 from orchestrator.core.consensus import Member
 from orchestrator.core.identity.authority import RootAuthority
-from orchestrator.core.identity.membership import bootstrap_objects, new_node, require_cluster
+from orchestrator.core.identity.membership import bootstrap_objects, require_cluster
 from orchestrator.core.identity.users.credentials import new_credential, valid_credentials
 from orchestrator.core.raft import membership, recovery
 from orchestrator.core.raft.disk import LocalDirectory
@@ -25,7 +25,6 @@ from orchestrator.manager.bootstrap import initialize
 from orchestrator.manager.keys import data_key
 from orchestrator.manager.offline import (
     REPLACED,
-    Cut,
     commit_cut,
     cut_changes,
     inspect,
@@ -35,29 +34,14 @@ from orchestrator.manager.offline import (
 )
 from orchestrator.manager.options import InitOptions, ManagerPaths, OfflineOptions
 from tests.support.managers.dispatcher_worlds import World
+from tests.support.managers.offline import NOW, cut, manager
 
-NOW = 1_700_000_000.0
 EPOCH = 1_700_000_000
-
-
-def manager(node_id: str, number: int, role: types.NodeRole.ValueType = types.NODE_ROLE_MANAGER) -> types.Node:
-    return new_node(
-        node_id=node_id,
-        number=number,
-        role=role,
-        hostname=node_id,
-        address=f"192.0.2.{number}:2378",
-        availability=types.AVAILABILITY_ACTIVE,
-    )
 
 
 def before(*nodes: types.Node) -> Snapshot:
     cluster = types.Cluster(id="c1", epoch=4, next_node_number=len(nodes) + 1)
     return Snapshot().with_changes([Create(cluster), *map(Create, nodes)])
-
-
-def cut(node_id: str, number: int) -> Cut:
-    return Cut("request", node_id, node_id, f"192.0.2.{number}:2378")
 
 
 def test_the_epoch_rises_and_only_this_manager_stays() -> None:

@@ -22,7 +22,7 @@ from orchestrator.features.https import orders
 from orchestrator.manager.offline import cut_changes
 from tests.support.clock import ManualClock
 from tests.support.managers.dispatcher_worlds import World
-from tests.unit.orchestrator.manager.test_offline import NOW, cut, manager
+from tests.support.managers.offline import NOW, cut, manager
 
 UNUSED: Any = None
 PLAN = types.BackupPlan(target="/vault", secret="key", images=True)

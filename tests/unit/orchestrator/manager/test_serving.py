@@ -6,7 +6,7 @@ from swarm.v1.routes_pb2 import Route
 
 from orchestrator.core.store import Create
 from orchestrator.manager.serving import until_served
-from tests.unit.orchestrator.core.dispatcher.assignments.test_proxies import Swarm, certificate, routed
+from tests.support.managers.proxy_assignments import Swarm, certificate, routed
 
 
 async def test_it_waits_for_the_certificate_and_then_for_the_proxies_but_not_forever() -> None:

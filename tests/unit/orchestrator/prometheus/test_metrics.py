@@ -7,23 +7,12 @@ from swarm.monitoring import table
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.identity.authority import RootAuthority
 from orchestrator.core.store import Change, Create, Remove, SetTaskStatus, Update, copy_of, kinds
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.metrics import manager_page
 from tests.support.managers.dispatcher_worlds import BACK, World, node, service, task
 from tests.support.metrics import check_format, samples
-
-
-async def cluster(nodes: int) -> World:
-    """A cluster with a real CA, whose certificate the metrics read."""
-    world = World()
-    snapshot = await world.initialize(nodes)
-    assert snapshot.cluster is not None
-    initialized = copy_of(snapshot.cluster)
-    initialized.ca.certificate_pem = RootAuthority.create("c1", time.time()).certificate_pem
-    await world.commit(Update(initialized))
-    return world
+from tests.support.monitoring.clusters import cluster
 
 
 def page(world: World, counters: TaskCounters | None = None) -> bytes:

@@ -27,8 +27,8 @@ from orchestrator.stacks.model import Stack
 from orchestrator.stacks.states import has_served
 from tests.support.https.secrets import USERS
 from tests.support.simulations.control_plane.world import World
-from tests.unit.orchestrator.stacks.compose.test_converting import stack
-from tests.unit.orchestrator.stacks.test_plan import Swarm
+from tests.support.stacks.compose import stack
+from tests.support.stacks.planning import Swarm
 
 NAMES = [domain + path for domain in ("a.x.test", "*.x.test") for path in ("", "/p", "/p/q")]
 REQUESTS = [(host, path) for host in ("a.x.test", "b.x.test") for path in ("/", "/p/", "/p/q/")]

@@ -1,6 +1,5 @@
 """The HTTP listener: pages for those who may read them."""
 
-import asyncio
 import ssl
 import time
 from collections.abc import Mapping
@@ -15,6 +14,7 @@ from swarm.identity.peers import TlsFiles
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.identity.authority import RootAuthority
+from tests.support.raw_http import ask
 
 TOKEN = "a-long-enough-token"
 
@@ -24,17 +24,6 @@ async def page(query: Mapping[str, str]) -> Document:
 
 
 PAGES = {"/metrics": page}
-
-
-async def ask(port: int, request: bytes, context: ssl.SSLContext | None = None) -> bytes:
-    async with asyncio.timeout(10):
-        reader, writer = await asyncio.open_connection(
-            "127.0.0.1", port, ssl=context, server_hostname="localhost" if context else None
-        )
-        writer.write(request)
-        answer = await reader.read()
-        writer.close()
-        return answer
 
 
 async def test_the_page_is_served_on_loopback() -> None:

@@ -11,7 +11,7 @@ import pytest
 from swarm.http.messages import DEFAULT, MAX_BODY_BYTES, Document, Limits, MultiMap, RawStream, Request
 from swarm.http.server import HttpServer
 
-from tests.unit.swarm.http.test_listener import ask
+from tests.support.raw_http import ask
 
 GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 POST = b"POST / HTTP/1.1\r\nHost: x\r\n"

@@ -11,7 +11,7 @@ from swarm.v1.control_pb2 import GetInfoRequest
 from swarm.v1.control_pb2_grpc import ControlStub, add_ControlServicer_to_server
 
 from tests.support.managers.certificates import TestAuthority
-from tests.unit.swarm.rpc.test_servers import _Control
+from tests.support.servicers import WhoCalls
 
 
 def is_established(connection: socket.socket) -> bool:
@@ -32,7 +32,7 @@ def timeouts(port: int) -> tuple[list[float], list[float]]:
 @pytest.mark.parametrize("is_allowed", [True, False])
 async def test_only_a_patient_connection_outlasts_a_gap(is_allowed: bool) -> None:
     tls, server = TestAuthority().node("n1"), RpcServer(waits_for=lambda _: is_allowed)
-    add_ControlServicer_to_server(_Control(), server.server)
+    add_ControlServicer_to_server(WhoCalls(), server.server)
     port = server.listen_tls("127.0.0.1:0", lambda: tls)
     await server.start()
     try:
@@ -50,7 +50,7 @@ async def test_only_a_patient_connection_outlasts_a_gap(is_allowed: bool) -> Non
 
 async def test_the_kernel_probes_the_server_of_a_link_and_of_no_other_channel() -> None:
     tls, server = TestAuthority().node("n1"), RpcServer()
-    add_ControlServicer_to_server(_Control(), server.server)
+    add_ControlServicer_to_server(WhoCalls(), server.server)
     port = server.listen_tls("127.0.0.1:0", lambda: tls)
     await server.start()
     try:

@@ -26,9 +26,9 @@ from swarm.basics.errors import (
 from swarm.identity.peers import Peer, Role, TlsMaterial
 from swarm.rpc import servers
 from swarm.rpc.channels import SMALL_RESPONSES, open_channel, open_enrolment_channel, open_local
-from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, is_forwarded
+from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata
 from swarm.v1 import control_pb2, enrolment_pb2
-from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlServicer_to_server
+from swarm.v1.control_pb2_grpc import ControlStub, add_ControlServicer_to_server
 from swarm.v1.enrolment_pb2_grpc import (
     CertificatesServicer,
     CertificatesStub,
@@ -39,56 +39,9 @@ from swarm.v1.enrolment_pb2_grpc import (
 )
 
 from tests.support.managers.certificates import WORKER, TestAuthority
+from tests.support.servicers import WhoCalls
 
 CALL_TIMEOUT = 20.0
-
-
-class _Control(ControlServicer):
-    """Answers with who calls. WatchService streams as the test says."""
-
-    def __init__(self) -> None:
-        self.stream_began = asyncio.Event()
-        self.stream_ended = asyncio.Event()
-        self.tasks: set[asyncio.Task[Any] | None] = set()
-
-    async def GetInfo(self, request, context):  # type: ignore[no-untyped-def]
-        peer = current_peer()
-        return control_pb2.GetInfoResponse(
-            node_id=peer.name, leader_id=peer.role.value, version="forwarded" if is_forwarded() else ""
-        )
-
-    async def GetService(self, request, context):  # type: ignore[no-untyped-def]
-        return control_pb2.GetServiceResponse(notices=["x" * int(request.reference)])
-
-    async def CreateService(self, request, context):  # type: ignore[no-untyped-def]
-        raise Conflict("service web: changed")
-
-    async def RemoveService(self, request, context):  # type: ignore[no-untyped-def]
-        raise ZeroDivisionError("secret detail")
-
-    async def WatchService(self, request, context):  # type: ignore[no-untyped-def]
-        try:
-            self.tasks.add(asyncio.current_task())
-            self.stream_began.set()
-            yield control_pb2.ServiceProgress()
-            # A group belongs to the task that entered it: all steps of a handler must run in one.
-            async with asyncio.TaskGroup() as group:
-                group.create_task(asyncio.sleep(0))
-                self.tasks.add(asyncio.current_task())
-                yield control_pb2.ServiceProgress(converged=True)
-            if request.reference == "ends":
-                return
-            if request.reference == "fails":
-                raise Conflict("it changed")
-            if request.reference == "times out":
-                raise TimeoutError
-            if request.reference == "is interrupted":
-                raise asyncio.CancelledError  # as a call does whose channel is closed
-            while request.reference == "floods":
-                yield control_pb2.ServiceProgress(message="x" * (1 << 20))
-            await asyncio.Event().wait()
-        finally:
-            self.stream_ended.set()
 
 
 class _Enrolment(EnrolmentServicer):
@@ -109,8 +62,8 @@ async def serving(
     is_revoked: Callable[[Peer], bool] = lambda _: False,
     is_demoted: Callable[[Peer], bool] = lambda _: False,
     **timeouts: float,
-) -> AsyncIterator[tuple[str, _Control]]:
-    control = _Control()
+) -> AsyncIterator[tuple[str, WhoCalls]]:
+    control = WhoCalls()
     server = RpcServer(
         anonymous=anonymous,
         is_revoked=is_revoked,
@@ -406,7 +359,7 @@ async def test_the_enrolment_port_takes_callers_without_a_certificate_for_joinin
 
 async def test_the_local_socket_is_local(tmp_path: Path) -> None:
     server = RpcServer()
-    add_ControlServicer_to_server(_Control(), server.server)
+    add_ControlServicer_to_server(WhoCalls(), server.server)
     path = tmp_path / "control.sock"
     server.listen_unix(path)
     assert path.stat().st_mode & 0o077 == 0, "before it has its group, nobody else may connect"

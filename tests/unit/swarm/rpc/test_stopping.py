@@ -8,19 +8,7 @@ import pytest
 from swarm.rpc.servers import RpcServer
 from swarm.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
 
-
-class Lingering(ControlServicer):
-    def __init__(self, turns: int) -> None:
-        self.turns, self.called, self.has_ended = turns, asyncio.Event(), False
-
-    async def UpdateService(self, request, context):
-        self.called.set()
-        try:
-            await asyncio.Event().wait()
-        finally:
-            for _ in range(self.turns):
-                await asyncio.sleep(0)
-            self.has_ended = True
+from tests.support.servicers import Lingering
 
 
 def test_cancelled_calls_end_before_the_event_loop(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -9,7 +9,7 @@ from swarm.specs.syntax.setting import SettingContext
 from swarm.v1.control_pb2 import ServiceSummary
 
 from orchestrator.docker.run_settings import new_container
-from tests.unit.orchestrator.docker.test_service_updates import plain, sent
+from tests.support.docker_api.service_updates import plain, sent
 
 CONTEXT = SettingContext()
 

@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import Node
 
 from orchestrator.wording.words import wrapped
 from tests import ROOT
-from tests.unit.orchestrator.cli.test_documents import parse
+from tests.support.cli.parsing import parse
 
 ADVISING = (
     "core/controllers",

@@ -25,12 +25,11 @@ from agent.host.disk import text_or_empty
 from agent.volumes import file_lists, listing
 from agent.volumes.listing import Settled
 from agent.volumes.replication import capture, rounds
-from tests.integration.agent.volumes.replication.test_copies import LONG_AGO, Copying, copying
+from tests.support.volumes.copying import LONG_AGO, TICK, Copying, copying, described, times
 from tests.support.waiting import TIMEOUT, idle, until
 
 __all__ = ["copying"]
 pytestmark = [pytest.mark.slow, pytest.mark.root]
-TICK = 0.02  # seconds; longer than a tick of the kernel
 
 
 @pytest.fixture
@@ -48,16 +47,6 @@ async def disk(request: pytest.FixtureRequest, tmp_path: Path, copying: Copying)
     copying.source.mkdir()
     yield place
     await run(["umount", "--lazy", place])
-
-
-def described(root: Path) -> dict[Path, object]:
-    found: dict[Path, object] = {}
-    first_names: dict[int, Path] = {}
-    for path in [root, *sorted(root.rglob("*"))]:
-        status, name = path.lstat(), path.relative_to(root)
-        content = path.readlink() if path.is_symlink() else stat.S_ISREG(status.st_mode) and hash(path.read_bytes())
-        found[name] = status.st_mode, status.st_uid, first_names.setdefault(status.st_ino, name), content
-    return found
 
 
 class Writer:
@@ -307,10 +296,6 @@ async def test_unchanged_files_are_not_captured_and_moved_ones_are(copying: Copy
 
     await copy(copying, still)
     assert frozen == [(described(copying.copied), times(copying.copied))]
-
-
-def times(root: Path) -> dict[Path, int]:
-    return {path.relative_to(root): path.lstat().st_mtime_ns for path in (root, *root.rglob("*"))}
 
 
 @pytest.mark.parametrize("fault", ["missing", "other"])

@@ -3,11 +3,8 @@
 import asyncio
 import mmap
 import os
-import tempfile
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from unittest.mock import patch
@@ -23,95 +20,19 @@ from swarm.basics.errors import (
     Unavailable,
 )
 from swarm.rpc.channels import open_channel
-from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import CopyTransfer
-from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
-from agent.host.disk import scratch
 from agent.runtime.interface import ContainerPhase, ContainerState, ExecResult
-from agent.volumes.blocks.patches import Baseline
-from agent.volumes.copies import CopyStore
-from agent.volumes.file_lists import write_list
-from agent.volumes.listing import Settled
-from agent.volumes.replication import rsync, transfer
-from agent.volumes.replication.capture import Limits
+from agent.volumes.replication import rsync
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.rounds import copy_round
-from agent.volumes.replication.service import NodeCopiesService
-from agent.volumes.replication.transfer import CopyTarget, Steps, send
-from tests.support.managers.certificates import WORKER, TestAuthority
+from agent.volumes.replication.transfer import CopyTarget
+from tests.support.managers.certificates import WORKER
+from tests.support.volumes.copying import AUTHORITY, LONG_AGO, NOW, Copying, copying
 from tests.support.waiting import idle
 
-AUTHORITY = TestAuthority()
-LONG_AGO, NOW = 1_000_000.0, 2_000_000.0
-
-
-class Copying:
-    """The volume `data` of node n1, and its copy on n2."""
-
-    def __init__(self, directory: Path) -> None:
-        self.source = directory / "source"
-        self.source.mkdir()
-        self.scratch = lambda: scratch(self.source.with_name("scratch"))
-        self.copies = CopyStore(directory)
-        self.volume = types.Volume(
-            spec=types.VolumeSpec(name="data"),
-            home=types.VolumeHome(node_id="n1", generation=1),
-            copies=[types.VolumeCopy(node_id="n2")],
-        )
-        self.service = NodeCopiesService(self.copies, "n2", lambda: [self.volume])
-        self.port = 0
-        self.baseline = Baseline()
-        self.limits = Limits()
-        self.stall_timeout = transfer.STALL_TIMEOUT
-
-    def limit(self, **values) -> None:
-        self.limits = replace(self.limits, **values)
-
-    @property
-    def copied(self) -> Path:
-        return self.copies.complete_directory("data")
-
-    def write(self, name: str, content: str | bytes, *, at: float = LONG_AGO) -> Path:
-        path = self.source / name
-        path.parent.mkdir(exist_ok=True)
-        path.write_bytes(content if isinstance(content, bytes) else content.encode())
-        os.utime(path, (at, at))
-        return path
-
-    async def send(self, *, sender: str = "n1", complete: bool = True, settled: bool = True, at: float = NOW) -> int:
-        start = CopyTransfer.Start(volume="data", generation=1)
-        if complete:
-            start.contents_at.CopyFrom(timestamp(at))
-        with tempfile.TemporaryFile() as listing:
-            await write_list(self.source, Settled(time.time() + (60 if settled else -60)), listing)
-            steps = Steps(listing)
-            steps.go.set()
-            steps.valid.set()
-            async with asyncio.timeout(20):
-                return await send(self.target(sender), start, self.source, steps, changing=not complete)
-
-    def target(self, sender: str = "n1") -> CopyTarget:
-        material = AUTHORITY.node(sender, WORKER)
-        return CopyTarget(
-            "node n2",
-            lambda **how: open_channel(f"127.0.0.1:{self.port}", material, "n2", **how),
-            None,
-            self.stall_timeout,
-        )
-
-
-@pytest.fixture
-async def copying(tmp_path: Path) -> AsyncIterator[Copying]:
-    copying = Copying(tmp_path)
-    server = RpcServer()
-    add_NodeCopiesServicer_to_server(copying.service, server.server)
-    material = AUTHORITY.node("n2", WORKER)
-    copying.port = server.listen_tls("127.0.0.1:0", lambda: material)
-    await server.start()
-    yield copying
-    await server.stop()
+__all__ = ["copying"]
 
 
 async def test_a_copy_has_everything_and_the_next_one_takes_only_the_difference(copying: Copying) -> None:

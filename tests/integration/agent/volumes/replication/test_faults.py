@@ -22,7 +22,7 @@ from agent.host import processes
 from agent.volumes import copies, file_lists
 from agent.volumes.replication import rsync, transfer
 from agent.volumes.replication.rounds import Round, copy_round
-from tests.integration.agent.volumes.replication.test_copies import LONG_AGO, NOW, Copying, copying
+from tests.support.volumes.copying import LONG_AGO, NOW, Copying, copying
 
 __all__ = ["copying"]
 pytestmark = [pytest.mark.slow, pytest.mark.root]

@@ -17,11 +17,11 @@ from agent.volumes import unfinished
 from agent.volumes.file_lists import write_list
 from agent.volumes.listing import Settled
 from agent.volumes.replication.transfer import Steps, send
-from tests.integration.agent.volumes.replication import test_copies
-from tests.integration.agent.volumes.replication.test_copies import LONG_AGO, Copying
+from tests.support.volumes.copying import LONG_AGO, Copying, copying
 from tests.support.waiting import until
 
-copying = test_copies.copying
+__all__ = ["copying"]
+
 MIB = 1 << 20
 
 

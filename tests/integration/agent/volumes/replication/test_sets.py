@@ -24,8 +24,8 @@ from agent.volumes.replication.rounds import copy_round
 from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.replication.sets import SetRound, VolumeInSet
 from agent.volumes.replication.transfer import CopyTarget
-from tests.integration.agent.volumes.replication.test_copies import AUTHORITY
 from tests.support.managers.certificates import WORKER
+from tests.support.volumes.copying import AUTHORITY
 
 pytestmark = pytest.mark.slow
 NAMES = ("files", "rows")

@@ -6,7 +6,7 @@ import pytest
 
 from agent.images.pulls import unreachable
 from agent.images.registry.lookups import Registries, Timeouts
-from tests.unit.agent.images.registry.test_lookups import INDEX, Reply, digest_of, look_up, site
+from tests.support.images.fake_registry import INDEX, Reply, digest_of, look_up, site
 
 SILENT = "127.0.0.2"
 

@@ -2,8 +2,6 @@
 
 import asyncio
 import json
-import os
-import time
 from collections.abc import Iterable
 from hashlib import sha256
 from pathlib import Path
@@ -17,45 +15,11 @@ from agent.images.storage import layers as layers_module
 from agent.images.storage import placing
 from agent.images.storage.layers import Layers
 from agent.images.storage.pruning import KEPT_FOR_ROLLBACKS, KEPT_TAGS, KEPT_UNUSED, UNUSED_AGE
-from agent.images.storage.rootfs import RootFilesystems
-from agent.images.store import BuildahImages
-
-NOW = time.time()
-
-
-def id_of(number: int) -> str:
-    return sha256(f"image {number}".encode()).hexdigest()
+from tests.support.images.generated_store import NOW, id_of, store
 
 
 def digests(numbers: Iterable[int]) -> list[str]:
     return [f"sha256:{id_of(number)}" for number in numbers]
-
-
-def generate(root: Path, count: int) -> Layers:
-    """Images that tasks have fetched from other nodes, the oldest first. Each has a layer of its own on a common one."""
-    layers = Layers(root, "overlay")
-    (root / "overlay" / "l").mkdir(parents=True)
-    images, entries = [], [{"id": "base", "diff-size": 1000}]
-    for number in range(count):
-        id_, layer = id_of(number), sha256(f"layer {number}".encode()).hexdigest()
-        images.append({"id": id_, "layer": layer, "digest": f"sha256:{layer}", "created": "2026-01-01T00:00:00Z"})
-        entries.append({"id": layer, "parent": "base", "diff-size": 10, "diff-digest": f"sha256:{layer}"})
-        layers.own_files(layer).mkdir(parents=True)
-        (layers.layer_directory(layer) / "link").write_text(f"L{number}")
-        (root / "overlay" / "l" / f"L{number}").symlink_to(Path("..", layer, "diff"))
-        (layers.directory_of(id_) / "swarm").mkdir(parents=True)
-        (layers.directory_of(id_) / "swarm" / "names").write_text(f"docker.io/library/web@sha256:{id_}")
-        os.utime(layers.directory_of(id_), (NOW - count + number,) * 2)
-    layers.layer_list.parent.mkdir()
-    layers.image_list.write_text(json.dumps(images))
-    layers.layer_list.write_text(json.dumps(entries))
-    return layers
-
-
-def store(tmp_path: Path, count: int) -> tuple[BuildahImages, Layers]:
-    images, layers = BuildahImages(tmp_path, tmp_path / "run", tmp_path), generate(tmp_path / "images", count)
-    images.storage._store = layers, RootFilesystems(tmp_path / "rootfs", layers)
-    return images, layers
 
 
 def left(layers: Layers, count: int) -> list[int]:

@@ -14,7 +14,7 @@ from swarm.v1.containers_pb2 import HostAccess
 from agent.runtime.interface import BindMount, TmpfsMount
 from agent.runtime.spec.access import NamespacePeer, peers_of, updated_limits, with_access
 from agent.runtime.spec.document import DEFAULT_CAPABILITIES, HostFacts, specification
-from tests.unit.agent.runtime.spec.test_document import HOST, ROOT, SETTINGS
+from tests.support.agents.runtime_specs import HOST, ROOT, SETTINGS
 
 
 def document(access: HostAccess, host: HostFacts = HOST, **changes: Any) -> dict[str, Any]:

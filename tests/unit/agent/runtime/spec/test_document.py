@@ -8,28 +8,10 @@ import pytest
 from swarm.basics.errors import FailedPrecondition, InvalidArgument
 from swarm.basics.names import ALL_CAPABILITIES
 
-from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
+from agent.runtime.interface import BindMount, ExecSettings, TmpfsMount
 from agent.runtime.order import Rank
-from agent.runtime.spec.document import DEFAULT_CAPABILITIES, HostFacts, exec_process, specification
-from agent.runtime.spec.users import Identity
-
-SETTINGS = ContainerSettings(
-    id="abc",
-    rootfs=Path("/rootfs"),
-    arguments=("web", "--port", "80"),
-    environment=("A=b", "HOME=/mine"),
-    directory="",
-    user="",
-    hostname="web-1",
-    network_namespace=Path("/run/netns/abc"),
-    log_path=Path("/log"),
-)
-HOST = HostFacts(cgroup_version_2=False, may_raise_limits=True, capabilities=frozenset(ALL_CAPABILITIES))
-ROOT = Identity(0, 0, (), "/root")
-
-
-def document(host: HostFacts = HOST, **changes: Any) -> dict[str, Any]:
-    return specification(replace(SETTINGS, **changes), ROOT, host, "/swarm/abc").document
+from agent.runtime.spec.document import DEFAULT_CAPABILITIES, exec_process, specification
+from tests.support.agents.runtime_specs import HOST, ROOT, SETTINGS, document
 
 
 def capabilities(**changes: Any) -> set[str]:

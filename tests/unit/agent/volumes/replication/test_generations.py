@@ -12,51 +12,13 @@ from swarm.basics.errors import Conflict, FailedPrecondition, InUse, ResourceExh
 from swarm.rules import volume_versions
 from swarm.v1 import types_pb2 as types
 
-from agent.host.layout import ContainerOwner, Directories
 from agent.volumes.copies import About, write_about
 from agent.volumes.replication.generations import activate, note_successor, protect_copy
 from agent.volumes.replication.reporting import has_overtaken_backup, may_be_last_copy, needs_new_report
 from agent.volumes.replication.sizes import ReplacedSizes
 from agent.volumes.replication.state import NEVER, ReplicationState
-from agent.volumes.store import SwarmHooks, VolumeStore
-from tests.support.clock import ManualClock
-
-CLOCK = ManualClock()
-COPIED_AT = timestamp(500_000.0)
-
-
-def volume(generation: int, **fields: object) -> types.Volume:
-    return types.Volume(
-        id="v1",
-        spec=types.VolumeSpec(name="data", copies=types.VolumeCopies(count=1)),
-        home=types.VolumeHome(node_id="n2", generation=generation, **fields),  # type: ignore[arg-type]
-        copies=[types.VolumeCopy(node_id="n1")],
-    )
-
-
-class Node:
-    def __init__(self, directory: Path) -> None:
-        directories = Directories(directory / "state", directory / "run")
-        for container_id in (STANDALONE, OTHER):
-            directories.container(container_id, ContainerOwner.STANDALONE).mkdir(parents=True, exist_ok=True)
-        self.store = VolumeStore(directories)
-        self.place = self.store.path("data")
-
-    def write(self, content: str) -> None:
-        self.place.mkdir(parents=True)
-        (self.place / "note").write_text(content)
-
-    def receive(self, content: str, volume_id: str = "v1") -> None:
-        files = self.store.copies.complete_directory("data")
-        files.mkdir(parents=True)
-        (files / "note").write_text(content)
-        about = About(volume="data", volume_id=volume_id, generation=1, contents_at=COPIED_AT)
-        write_about(files.parent / "about", about)
-
-    async def activate(self, wanted: types.Volume) -> str:
-        """Returns what a container would find."""
-        await activate(self.store, wanted, "n2", CLOCK)
-        return (self.place / "note").read_text() if self.place.exists() else ""
+from agent.volumes.store import SwarmHooks
+from tests.support.volumes.generations import CLOCK, COPIED_AT, OTHER, STANDALONE, Node, volume
 
 
 @pytest.fixture
@@ -255,7 +217,6 @@ async def test_files_without_a_note_are_the_volume_again(node: Node, has_empty_n
 # ------------------------------------------------------------------------------------------------------------ versions
 
 DATA = types.VolumeSpec(name="data")
-STANDALONE, OTHER = "a" * 64, "b" * 64
 
 
 async def in_use(node: Node) -> About:

@@ -27,8 +27,8 @@ from agent.volumes.replication.primary import CHECK_INTERVAL, PrimaryVolumes
 from agent.volumes.replication.sending import RoundSender
 from agent.volumes.store import SwarmHooks, VolumeStore
 from tests.support.agents.fakes import FakeRuntime
+from tests.support.volumes.generations import COPIED_AT, Node, volume
 from tests.support.waiting import until
-from tests.unit.agent.volumes.replication.test_generations import COPIED_AT, Node, volume
 
 
 async def primary_of(data: types.Volume, tmp_path: Path) -> PrimaryVolumes:

@@ -1,13 +1,13 @@
 """The labels `swarm.quorum` and `swarm.singleton`: values that make no sense, and who belongs to a quorum."""
 
-# ruff: noqa: F811  the fixture is imported
-
 import pytest
 from swarm.specs.scheduling.declarations import quorum_of
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Update, copy_of
-from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
+from tests.support.cli.routed_services import Swarm, swarm
+
+__all__ = ["swarm"]
 
 
 def test_labels_without_effect_get_a_warning(swarm: Swarm) -> None:

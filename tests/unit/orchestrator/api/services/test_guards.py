@@ -1,14 +1,10 @@
 """`basic-auth` and `allow` through the commands: what keeps them, and what users hear about their limits."""
 
-# ruff: noqa: F811  the fixture is imported
-
-import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 import pytest
 from swarm.basics.errors import AlreadyExists
 from swarm.basics.names import STACK_LABEL
-from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rules.routing import route_ports
 from swarm.specs.https.closed import is_closed
 from swarm.specs.https.guards import guards_of
@@ -16,36 +12,18 @@ from swarm.specs.https.routes import show_route
 from swarm.v1 import control_pb2 as control
 from swarm.v1.routes_pb2 import Route
 
-from orchestrator.core.controllers.reaper import reap_service
 from orchestrator.core.queries.clone_guards import spec_with_served_routes
 from orchestrator.core.store import Update, copy_of, kinds
+from tests.support.cli.routed_services import Swarm, reaper, swarm
 from tests.support.docker_api.calls import SwarmClient
 from tests.support.https.secrets import USERS
-from tests.unit.orchestrator.api.services.test_routes import Swarm, swarm  # noqa: F401
+
+__all__ = ["reaper", "swarm"]
 
 ADMIN = "a.test/admin,allow=192.0.2.1"
 CLOSED = "a.test/admin,port=9,allow=192.0.2.1,maintenance=true"
 TOGETHER = f"services: {{web: {{image: web, x-domains: [a.test, '{ADMIN}']}}}}"
 APART = f"services: {{web: {{image: web, x-domains: [a.test]}}, admin: {{image: web, x-domains: ['{ADMIN}']}}}}"
-
-
-@pytest.fixture
-def reaper(swarm: Swarm) -> Iterator[None]:
-    """Ends the removal of services. A deployment that prunes waits for that."""
-    api = swarm.served.api
-
-    async def reap() -> None:
-        with api.store.watch()[1] as watch:
-            async for _ in watch:
-                while removed := next((each for each in api.snapshot.services if each.removing), None):
-                    await api.transactions.commit(reap_service(api.snapshot, removed.id).changes)
-
-    async def start() -> asyncio.Task[None]:
-        return asyncio.create_task(reap())
-
-    task = swarm.served.run(start())
-    yield
-    swarm.served.run(cancel_and_wait(task))
 
 
 def said(swarm: Swarm, line: str) -> str:

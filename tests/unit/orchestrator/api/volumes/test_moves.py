@@ -1,22 +1,17 @@
 """`service move` and `volume promote`: what is written, and what is refused with which sentence."""
 
-from itertools import count
-
 import pytest
 from swarm.basics.clock import timestamp
 from swarm.basics.errors import FailedPrecondition, InUse
 from swarm.basics.names import FRESH_LABEL
-from swarm.rules.feature_levels import SUPPORTED
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.volumes import moves, promotion
 from orchestrator.api.volumes.checks import check_dispensable
-from orchestrator.core.controllers.volumes.evictions import Evictions
 from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.objects import volumes as declarations
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
-from orchestrator.core.store.faults import STRICT
 from orchestrator.core.volumes.admission import why_refused
 from orchestrator.core.volumes.copies import choose_copies
 from orchestrator.core.volumes.slots import SlotNode, find_slot_node
@@ -24,50 +19,7 @@ from orchestrator.core.volumes.waits import why_not_on_primary
 from orchestrator.features.findings.storage.remedies import remedy_commands
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.features.findings.storage.waits import advise
-
-
-def node(number: int, *, down: bool = False, copy_at: float = 0.0) -> types.Node:
-    made = types.Node(id=f"n{number}", spec=types.NodeSpec(name=f"w{number}"))
-    made.description.feature_level = SUPPORTED
-    made.status.state = types.NODE_STATE_DOWN if down else types.NODE_STATE_READY
-    if copy_at:
-        made.description.volumes.add(name="data", generation=1, contents_at=timestamp(copy_at))
-    return made
-
-
-def service(name: str = "db", volume: str = "data") -> types.Service:
-    made = types.Service(id=name, revision_id=f"{name}-1", spec=types.ServiceSpec(name=name))
-    made.spec.mode.replicated.replicas = 1
-    if volume:
-        made.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=volume, target="/data")
-    return made
-
-
-def task(slot: int, on: str, of: str = "db") -> types.Task:
-    status = types.TaskStatus(state=types.TASK_STATE_RUNNING, running_since=timestamp(1000.0 + slot))
-    made = types.Task(id=f"{of}-t{slot}", service_id=of, service_name=of, revision_id=f"{of}-1", slot=slot, node_id=on)
-    made.status.CopyFrom(status)
-    made.desired_state = types.TASK_STATE_RUNNING
-    return made
-
-
-def volume(primary: str = "n1") -> types.Volume:
-    made = types.Volume(
-        id="v", spec=types.VolumeSpec(name="data"), home=types.VolumeHome(node_id=primary, generation=1)
-    )
-    made.spec.copies.count = 1
-    made.copies.extend(types.VolumeCopy(node_id=f"n{number}") for number in (2, 3, 4))
-    return made
-
-
-def world(*objects: types.Node | types.Service | types.Task | types.Volume) -> Snapshot:
-    cluster = types.Cluster(id="c", feature_level=SUPPORTED)
-    revisions = [
-        types.ServiceRevision(id=f"{each.id}-1", service_id=each.id, number=1, spec=each.spec)
-        for each in objects
-        if isinstance(each, types.Service)
-    ]
-    return Snapshot().with_changes([Create(each) for each in (cluster, *revisions, *objects)])
+from tests.support.snapshots.volumes import apart, drain, node, service, task, volume, world
 
 
 def move(snapshot: Snapshot, what: str = "db", where: str = "w2") -> tuple[list[Change], control.MoveServiceResponse]:
@@ -154,15 +106,6 @@ def test_a_volume_in_use_can_get_copies_but_no_options() -> None:
     declarations.check_new(snapshot, spec)
     with pytest.raises(FailedPrecondition, match="different ones"):
         declarations.check_new(world(node(1), node(2), service(), task(1, "n1"), task(2, "n2")), spec)
-
-
-def drain(snapshot: Snapshot) -> dict[str, str]:
-    """Drains n1. Returns where each volume goes."""
-    drained = copy_of(snapshot.nodes["n1"])
-    drained.spec.availability = types.AVAILABILITY_DRAIN
-    evictions = Evictions(snapshot.with_changes([Update(drained)]), 2000.0, map(str, count()).__next__)
-    evictions.decide(STRICT)
-    return {each.spec.name: each.home.next_node_id for each in evictions.snapshot.volumes}
 
 
 def test_a_drain_sends_all_volumes_of_a_service_to_one_node() -> None:
@@ -405,14 +348,6 @@ def test_a_move_takes_the_volumes_of_linked_services_along() -> None:
     front.spec.task.placement.constraints.append("node.id==n1")
     with pytest.raises(FailedPrecondition, match=r"--constraint-rm node\.id==n1 front"):
         move(world(*objects))
-
-
-def apart(*nodes: types.Node) -> tuple[Snapshot, list[types.Volume]]:
-    """The first slot of `db` needs the volume `data` on w1, and its own `logs-1` on w2."""
-    db, logs = service(), volume("n2")
-    db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="logs-{{.Task.Slot}}", target="/logs")
-    logs.id, logs.spec.name = "l", "logs-1"
-    return world(*nodes, db, task(1, ""), volume(), logs), [volume(), logs]
 
 
 def advice_for(snapshot: Snapshot, volumes: list[types.Volume]) -> str:

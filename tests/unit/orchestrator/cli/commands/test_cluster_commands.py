@@ -14,19 +14,10 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands import nodes
 from orchestrator.cli.commands.swarm import ca
+from tests.support.cli.responses import host
 from tests.support.cli.scripted import Result, Script, VirtualTime
 
 Run = Callable[..., Result]
-
-
-def host(name: str, role: Any = types.NODE_ROLE_WORKER, **fields: Any) -> types.Node:
-    made = types.Node(id=f"{name}-id", role=role, meta=types.Meta(version=4), **fields)
-    made.spec.desired_role = role
-    made.description.hostname = name
-    made.description.engine_version = "0.1.0"
-    made.description.address = "10.0.0.1"
-    made.status.state = types.NODE_STATE_READY
-    return made
 
 
 def test_nodes_show_leader_reachability_and_the_one_that_answers(script: Script, swarmctl: Run) -> None:

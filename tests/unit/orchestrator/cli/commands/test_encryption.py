@@ -11,8 +11,8 @@ from swarm.v1.node_pb2 import LocalState
 
 from orchestrator.cli.commands.swarm import encryption
 from orchestrator.cli.commands.system.status import status_lines
+from tests.support.cli.responses import host
 from tests.support.cli.scripted import Result, Script, VirtualTime
-from tests.unit.orchestrator.cli.commands.test_cluster_commands import host
 
 Run = Callable[..., Result]
 

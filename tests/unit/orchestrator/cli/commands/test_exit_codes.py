@@ -15,7 +15,7 @@ from orchestrator.cli.images import lookups
 from orchestrator.core.objects import networks as network_changes
 from orchestrator.core.store import SetTaskStatus
 from orchestrator.core.store.states import is_serving
-from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm, swarm
+from tests.support.cli.releases import COMPOSE, SECOND, Swarm, swarm
 
 __all__ = ["swarm"]
 

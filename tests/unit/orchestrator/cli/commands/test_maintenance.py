@@ -16,9 +16,9 @@ from orchestrator.client.target import Target
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.servers.maintenance import replacement, waiting
 from orchestrator.servers.upgrade import host, rollout
+from tests.support.cli.manager_and_worker import Run, managers, run, uploads
 from tests.support.managers.api import ServedApi
-from tests.unit.orchestrator.api.test_findings import GIB, worker
-from tests.unit.orchestrator.cli.commands.system.test_status import Run, managers, run, uploads
+from tests.support.managers.api_objects import GIB, worker
 
 __all__ = ["managers", "run", "uploads"]
 

@@ -10,13 +10,9 @@ from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
 
 from orchestrator.core.identity.monitoring import task_token
 from orchestrator.core.store import kinds
-from tests import ROOT
+from tests.support.cli.releases import SilentAgent, Swarm
 from tests.support.managers.api import ServedApi
-from tests.unit.orchestrator.cli.commands.stack.test_releases import SilentAgent, Swarm
-
-OF_LEVEL_10 = (
-    ROOT / "tests/frozen/monitoring-10.yaml.xz"
-)  # what that release deployed, with Grafana and an Alertmanager
+from tests.support.monitoring.earlier_stack import OF_LEVEL_10
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ from orchestrator.servers.setup import ports, steps
 from orchestrator.servers.setup.plan import SetupPlan
 from orchestrator.servers.setup.wishes import Wish
 from tests.support.https.secrets import certificate_pem
-from tests.unit.orchestrator.servers.setup.test_plan import MEMBER, NODE, RUNNING, host
+from tests.support.servers.setup_facts import MEMBER, NODE, RUNNING, host
 
 
 @pytest.fixture(autouse=True)

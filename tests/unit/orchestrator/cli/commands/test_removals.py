@@ -1,6 +1,6 @@
 """The `--…-rm` flags of other objects than services."""
 
-from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm, swarm
+from tests.support.cli.releases import Swarm, swarm
 
 __all__ = ["swarm"]
 

@@ -11,8 +11,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.commands.container.stats import COLUMNS
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.tables import Cell, aligned, terminal_table
+from tests.support.cli.responses import summary, task
 from tests.support.cli.scripted import Result, Script
-from tests.unit.orchestrator.cli.commands.service.test_services import summary, task
 
 Run = Callable[..., Result]
 WIDTHS = [72, 80, 100, 120, 200]

@@ -13,7 +13,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.progress import wait as waiting
 from orchestrator.cli.progress.display import task_lines
 from orchestrator.cli.progress.tracker import Tracker
-from tests.unit.orchestrator.cli.commands.service.test_services import progress, service, task
+from tests.support.cli.responses import progress, service, task
 
 
 class Away:

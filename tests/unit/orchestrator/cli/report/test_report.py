@@ -1,7 +1,6 @@
 """What a bug report leaves out, and that it is written without a swarm."""
 
 import json
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -10,11 +9,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main
 from orchestrator.cli.report.fields import Censor
-
-
-def files_of(archive: Path) -> dict[str, str]:
-    with tarfile.open(archive) as opened:
-        return {one.name.partition("/")[2]: opened.extractfile(one).read().decode() for one in opened}  # type: ignore[union-attr]
+from tests.support.cli.reports import files_of
 
 
 def test_settings_are_hidden_in_objects_and_in_the_sentences_that_quote_them() -> None:

@@ -15,59 +15,20 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_SHUTDOWN,
     Cluster,
     ClusterSpec,
-    Network,
-    NetworkAttachmentConfig,
-    NetworkSpec,
     Node,
     NodeDescription,
     PortConfig,
     PublishMode,
-    Service,
-    ServiceRevision,
-    ServiceSpec,
-    Task,
-    TaskState,
     TaskStatus,
 )
 
 from orchestrator.core.allocator import Rotation, step
 from orchestrator.core.allocator.rotation import FIRST_PORT, LAST_PORT
-from orchestrator.core.store import Change, Create, SetDesiredState, SetTaskStatus, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store import Create, SetDesiredState, SetTaskStatus, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import NetworkTable
 from tests.support.effort import at_most_lines
-
-
-def network(id_: str, *, subnet: str = "", gateway: str = "", ingress: bool = False) -> Network:
-    return Network(id=id_, spec=NetworkSpec(name=id_, subnet=subnet, gateway=gateway, ingress=ingress))
-
-
-def service(id_: str, *ports: PortConfig, networks: tuple[str, ...] = ()) -> list[Service | ServiceRevision]:
-    spec = ServiceSpec(name=id_, ports=list(ports))
-    for name in networks:
-        spec.task.networks.append(NetworkAttachmentConfig(network=name, aliases=[f"{id_}-alias"]))
-    revision = ServiceRevision(id=f"{id_}-1", service_id=id_, number=1, spec=spec)
-    return [Service(id=id_, spec=spec, revision_id=revision.id), revision]
-
-
-def task(slot: int, service_id: str = "web", state: TaskState.ValueType = TASK_STATE_NEW) -> Task:
-    return Task(
-        id=f"{service_id}-t{slot}",
-        service_id=service_id,
-        revision_id=f"{service_id}-1",
-        slot=slot,
-        status=TaskStatus(state=state),
-        desired_state=TASK_STATE_RUNNING,
-    )
-
-
-def snapshot(*objects: Node | ServiceRevision | Task | Service | Network | Cluster) -> Snapshot:
-    return Snapshot().with_changes([Create(obj) for obj in objects])
-
-
-def allocate(snap: Snapshot, rotation: Rotation | None = None) -> tuple[Snapshot, list[Change]]:
-    changes = list(step(snap, None, 5.0, rotation or Rotation()).changes)
-    return snap.with_changes(changes), changes
-
+from tests.support.managers.stored_objects import snapshot
+from tests.support.snapshots.allocation import allocate, network, service, task
 
 BASE = (network("default"), network("ingress", ingress=True))
 

@@ -1,31 +1,9 @@
 """Addresses of the swarm's networks for standalone containers."""
 
-from swarm.v1.types_pb2 import AttachmentRequest, Cluster, MeshStatus, Network, NetworkSpec, Node, NodeDescription
+from swarm.v1.types_pb2 import MeshStatus, Node, NodeDescription
 
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
-from tests.unit.orchestrator.core.allocator.test_allocator import allocate, network, service, snapshot, task
-
-OPEN = Network(id="open", spec=NetworkSpec(name="front", subnet="10.7.0.0/29", attachable=True))
-
-
-def request(container: str, wanted: str = "front", address: str = "") -> AttachmentRequest:
-    return AttachmentRequest(container_id=container, network=wanted, names=[container, "alias"], address=address)
-
-
-def cluster(*requests: AttachmentRequest) -> Snapshot:
-    node = Node(id="n1", description=NodeDescription(attachments=requests))
-    return snapshot(Cluster(id="c"), node, network("default"), OPEN)
-
-
-def ask(snap: Snapshot, *requests: AttachmentRequest) -> Snapshot:
-    node = copy_of(snap.nodes["n1"])
-    del node.description.attachments[:]
-    node.description.attachments.extend(requests)
-    return allocate(snap.with_changes([Update(node)]))[0]
-
-
-def answers(snap: Snapshot) -> list[str]:
-    return [result.error or result.attachment.address for result in snap.nodes["n1"].attachments]
+from tests.support.snapshots.allocation import allocate, answers, ask, cluster, request, service, task
 
 
 def test_a_container_keeps_its_address_as_long_as_its_node_asks_for_it() -> None:

@@ -8,8 +8,7 @@ from swarm.v1.types_pb2 import Network, NetworkSpec
 
 from orchestrator.core.store import Create
 from orchestrator.validation.networks import check_network_spec
-from tests.unit.orchestrator.core.allocator.test_allocator import allocate, service, task
-from tests.unit.orchestrator.core.allocator.test_attachments import answers, ask, cluster, request
+from tests.support.snapshots.allocation import allocate, answers, ask, cluster, request, service, task
 
 
 def spec(**changes: Any) -> NetworkSpec:

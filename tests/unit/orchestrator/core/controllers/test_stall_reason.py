@@ -6,17 +6,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.controllers.stall_reason import stall_reason, task_stall_reason
-from tests.unit.orchestrator.core.controllers.test_progress import (
-    FAILED,
-    NOW,
-    RUNNING,
-    SHUTDOWN,
-    measured,
-    node,
-    service,
-    snapshot,
-    task,
-)
+from tests.support.snapshots.progress import FAILED, NOW, RUNNING, SHUTDOWN, measured, node, service, snapshot, task
 
 NEW, PENDING, ASSIGNED = types.TASK_STATE_NEW, types.TASK_STATE_PENDING, types.TASK_STATE_ASSIGNED
 PREPARING, READY, STARTING = types.TASK_STATE_PREPARING, types.TASK_STATE_READY, types.TASK_STATE_STARTING

@@ -8,9 +8,8 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.session_service import SessionServicer
-from tests.support.managers.dispatchers import Agent, Swarm, swarm_of
+from tests.support.managers.dispatchers import Agent, Swarm, initialized, state_of, swarm_of
 from tests.support.waiting import until
-from tests.unit.orchestrator.core.dispatcher.test_sessions import initialized, state_of
 
 
 def agent_of(swarm: Swarm, level: int, node_id: str = "n1") -> Agent:

@@ -21,25 +21,11 @@ from orchestrator.core.dispatcher.leader.watermark import SILENT_TICKS, Acknowle
 from orchestrator.core.dispatcher.session_service import NodeRates
 from orchestrator.core.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
 from orchestrator.core.store.tables import NodeTable
-from tests.support.managers.dispatcher_worlds import BACK, World, node, task
-from tests.support.managers.dispatchers import Agent, Swarm, swarm_of
+from tests.support.managers.dispatcher_worlds import BACK, node, task
+from tests.support.managers.dispatchers import Agent, Swarm, initialized, state_of, swarm_of
 from tests.support.waiting import until
 
 TASK = dispatcher.ASSIGNED_KIND_TASK
-
-
-async def initialized() -> World:
-    world = World()
-    await world.initialize(2)
-    for number in (1, 2):  # not heard of yet
-        unknown = copy_of(world.store.snapshot().nodes[f"n{number}"])
-        unknown.status.state = types.NODE_STATE_UNKNOWN
-        await world.commit(Update(unknown))
-    return world
-
-
-def state_of(swarm: Swarm, node_id: str) -> int:
-    return swarm.store.snapshot().nodes[node_id].status.state
 
 
 def task_state(swarm: Swarm, task_id: str) -> int:

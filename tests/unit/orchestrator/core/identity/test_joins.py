@@ -13,7 +13,8 @@ from orchestrator.core.identity.joins import check_join
 from orchestrator.core.identity.membership import check_move, join_changes
 from orchestrator.core.objects.networks import create_network
 from orchestrator.core.store import Snapshot
-from tests.unit.orchestrator.core.identity.test_membership import MANAGER, WORKER, beginning
+from tests.support.managers.certificates import MANAGER, WORKER
+from tests.support.managers.enrolment import beginning
 
 HOME = "192.168.1.2"
 

@@ -1,16 +1,11 @@
 """Who is a member, by the store: the first transaction, revocation and roles."""
 
-import random
-
 import pytest
 from swarm.basics.errors import FailedPrecondition, HistoryCut, InvalidArgument
-from swarm.basics.ids import id_source
 from swarm.identity.peers import ANONYMOUS_PEER, JOINING_GRACE, LOCAL_PEER, Peer, Role
 from swarm.v1 import types_pb2
 
-from orchestrator.core.identity.authority import RootAuthority
 from orchestrator.core.identity.membership import (
-    bootstrap_objects,
     check_move,
     check_reachable,
     manager_addresses,
@@ -19,23 +14,9 @@ from orchestrator.core.identity.membership import (
     with_role,
 )
 from orchestrator.core.identity.revocation import check_history, is_demoted, is_revoked, revoke
-from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
-
-NOW = 1_700_000_000.0
-MANAGER, WORKER = types_pb2.NODE_ROLE_MANAGER, types_pb2.NODE_ROLE_WORKER
-
-
-def beginning(spec: types_pb2.ClusterSpec, address: str = "10.1.0.1") -> list[Change]:
-    return bootstrap_objects(
-        spec,
-        cluster_id="c1",
-        authority=RootAuthority.create("c1", NOW),
-        node_id="m1",
-        hostname="host1",
-        address=address,
-        availability=types_pb2.AVAILABILITY_UNSPECIFIED,
-        ids=id_source(random.Random(1)),
-    )
+from orchestrator.core.store import Create, Snapshot, Update, copy_of
+from tests.support.managers.certificates import MANAGER, WORKER
+from tests.support.managers.enrolment import NOW, beginning
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.core.store import Create, Update, copy_of
 from orchestrator.features.findings.routes.proxies import proxy_findings
 from tests.support.managers.api import CONTEXT, Api, web
-from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import complete
+from tests.support.managers.dispatcher_worlds import complete
 
 EDGE = "node.hostname==edge"
 KEY = b"the key of a site"

@@ -31,8 +31,9 @@ from orchestrator.manager import rejoining
 from orchestrator.manager.clocks.certificate import needs_earlier_date, sign_again
 from orchestrator.manager.options import ManagerPaths, OfflineOptions
 from tests.support.clock import ManualClock
-from tests.unit.orchestrator.core.identity.test_enrolment import MANAGER, WORKER, Cluster, joining, running
-from tests.unit.orchestrator.features.findings.test_findings import NOW, managers, node, swarm, three
+from tests.support.managers.certificates import MANAGER, WORKER
+from tests.support.managers.enrolment import Cluster, joining, running
+from tests.support.snapshots.findings import NOW, managers, node, swarm, three
 
 
 @dataclass

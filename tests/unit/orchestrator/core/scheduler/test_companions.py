@@ -11,37 +11,20 @@ from swarm.v1.stacks_pb2 import RELEASE_STATE_PENDING, Release
 from orchestrator.core.services.splits import split_warnings
 from orchestrator.core.store import Create
 from orchestrator.manager.migration.roles import migrate_roles
-from tests.unit.orchestrator.core.scheduler.test_scheduler import (
+from tests.support.managers.stored_objects import snapshot
+from tests.support.snapshots.scheduling import (
     GIB,
+    has_run,
     message,
+    mounting,
     node,
     places,
-    revision,
     run,
-    snapshot,
+    services,
     task,
 )
 
 NODES = node("n1"), node("n2"), node("n3", disk="large")
-
-
-def mounting(name: str, *volumes: str, number: int = 1, memory: int = 0) -> types.ServiceRevision:
-    made = revision(name, number, memory=memory)
-    for volume in volumes:
-        made.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=volume, target=f"/{volume}")
-    return made
-
-
-def services(*revisions: types.ServiceRevision) -> list[types.Service | types.ServiceRevision]:
-    return [*revisions, *(types.Service(id=each.service_id, spec=each.spec) for each in revisions)]
-
-
-def has_run(
-    of: types.ServiceRevision, on: str, state: types.TaskState.ValueType = types.TASK_STATE_RUNNING
-) -> types.Task:
-    made = task(1, of, on=on, state=state)
-    made.status.running_since.seconds = 900
-    return made
 
 
 @pytest.mark.parametrize("names", list(permutations("abc")))

@@ -9,7 +9,8 @@ from swarm.specs.syntax.setting import SettingContext
 from swarm.v1.types_pb2 import Node, Service, ServiceRevision
 
 from orchestrator.core.store import Snapshot
-from tests.unit.orchestrator.core.scheduler.test_scheduler import message, node, places, revision, run, snapshot, task
+from tests.support.managers.stored_objects import snapshot
+from tests.support.snapshots.scheduling import message, node, places, revision, run, task
 
 GPU = "nvidia.com/gpu"
 

@@ -10,125 +10,29 @@ from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     AVAILABILITY_PAUSE,
     MOUNT_TYPE_VOLUME,
-    NODE_ROLE_MANAGER,
-    NODE_ROLE_WORKER,
     NODE_STATE_DOWN,
-    NODE_STATE_READY,
-    PUBLISH_MODE_HOST,
-    TASK_STATE_ASSIGNED,
     TASK_STATE_COMPLETE,
     TASK_STATE_FAILED,
-    TASK_STATE_PENDING,
     TASK_STATE_READY,
     TASK_STATE_RUNNING,
     TASK_STATE_SHUTDOWN,
-    Availability,
     Node,
-    NodeDescription,
-    NodeSpec,
-    NodeState,
-    NodeStatus,
-    PortConfig,
-    Resources,
     Service,
     ServiceRevision,
-    ServiceSpec,
     Task,
-    TaskState,
     TaskStatus,
 )
 
 from orchestrator.core.queries import node_filters as filters
-from orchestrator.core.scheduler import step
-from orchestrator.core.store import Change, Create, SetTaskStatus, Snapshot, Update, merge_changes
-
-GIB = 1 << 30
-
-
-def node(
-    id_: str,
-    *,
-    availability: Availability.ValueType = 0,
-    state: NodeState.ValueType = NODE_STATE_READY,
-    memory: int = 4 * GIB,
-    cpus: float = 4,
-    manager: bool = False,
-    architecture: str = "amd64",
-    level: int = SUPPORTED,
-    **labels: str,
-) -> Node:
-    return Node(
-        id=id_,
-        role=NODE_ROLE_MANAGER if manager else NODE_ROLE_WORKER,
-        spec=NodeSpec(availability=availability, labels=labels),
-        description=NodeDescription(
-            hostname=f"host-{id_}",
-            os="linux",
-            architecture=architecture,
-            resources=Resources(nano_cpus=int(cpus * 1e9), memory_bytes=memory),
-            engine_labels={"disk": "ssd"} if id_ == "n1" else {},
-            feature_level=level,
-        ),
-        status=NodeStatus(state=state),
-    )
+from orchestrator.core.store import Create, SetTaskStatus, Snapshot, Update
+from tests.support.managers.stored_objects import snapshot
+from tests.support.snapshots.scheduling import GIB, message, node, places, revision, run, task
 
 
 def with_full_disk(id_: str) -> Node:
     made = node(id_)
     made.description.problems.add(kind="disk-full", problem="has a full disk")
     return made
-
-
-def revision(service: str = "web", number: int = 1, *, memory: int = 0, cpus: float = 0) -> ServiceRevision:
-    made = ServiceRevision(id=f"{service}-{number}", service_id=service, number=number, spec=ServiceSpec(name=service))
-    made.spec.task.reservations.memory_bytes = memory
-    made.spec.task.reservations.nano_cpus = int(cpus * 1e9)
-    return made
-
-
-def task(
-    slot: int,
-    of: ServiceRevision,
-    *,
-    on: str = "",
-    state: TaskState.ValueType = TASK_STATE_PENDING,
-    desired: TaskState.ValueType = TASK_STATE_RUNNING,
-    suffix: str = "",
-    host_port: int = 0,
-    failures: int = 0,
-) -> Task:
-    made = Task(
-        id=f"{of.id}-{slot:05}{suffix}",
-        service_id=of.service_id,
-        revision_id=of.id,
-        slot=slot,
-        node_id=on,
-        status=TaskStatus(state=state),
-        desired_state=desired,
-        consecutive_failures=failures,
-    )
-    made.status.recorded_at.seconds = 1000
-    if host_port:
-        made.host_ports.append(PortConfig(published_port=host_port, mode=PUBLISH_MODE_HOST))
-    return made
-
-
-def snapshot(*objects: Node | ServiceRevision | Task | Service) -> Snapshot:
-    return Snapshot().with_changes([Create(obj) for obj in objects])
-
-
-def run(snap: Snapshot) -> tuple[Snapshot, list[Change]]:
-    changes = list(step(snap, 1001.0).changes)
-    return snap.with_changes(changes), merge_changes(changes)
-
-
-def places(snap: Snapshot) -> dict[int, str]:
-    return {found.slot: found.node_id for found in snap.tasks if found.status.state == TASK_STATE_ASSIGNED}
-
-
-def message(snap: Snapshot) -> str:
-    (waiting,) = [found for found in snap.tasks if found.status.state == TASK_STATE_PENDING]
-    return waiting.status.message
 
 
 def test_tasks_are_spread_over_the_nodes() -> None:

@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.scheduler.spread import Spread
 from tests.support.effort import at_most_lines
-from tests.unit.orchestrator.api.volumes import test_moves as make
+from tests.support.snapshots import volumes as make
 
 PREFERENCES = ["node.labels.zone", "node.labels.rack"]
 

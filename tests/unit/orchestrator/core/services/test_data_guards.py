@@ -12,7 +12,7 @@ from orchestrator.core.store import Create, Snapshot, copy_of
 from orchestrator.core.volumes.single_writers import check_regained_volumes
 from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
 from orchestrator.stacks.model import Stack
-from tests.unit.orchestrator.api.volumes.test_moves import service, world
+from tests.support.snapshots.volumes import service, world
 
 READY = {"state": types.TASK_STATE_SHUTDOWN, "running_since": {"seconds": 1}}
 CRASHED = {"state": types.TASK_STATE_FAILED}

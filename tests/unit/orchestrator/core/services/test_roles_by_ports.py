@@ -6,7 +6,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.queries.roles import role_of
 from orchestrator.core.store import Create, Remove, Store, kinds
 from tests.support.effort import at_most_lines
-from tests.unit.orchestrator.core.services.test_roles_in_clones import writer
+from tests.support.snapshots.volumes import writer
 
 
 @pytest.mark.parametrize(

@@ -1,17 +1,11 @@
 """A clone loses its domains, which must not turn an application into an undeclared service."""
 
 import pytest
-from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import Stack
 
 from orchestrator.core.queries.roles import role_of
 from orchestrator.core.store import Create, Store
-
-
-def writer(stack: str) -> types.Service:
-    service = types.Service(id=stack, spec=types.ServiceSpec(name=f"{stack}_web"))
-    service.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=f"{stack}_files", target="/files")
-    return service
+from tests.support.snapshots.volumes import writer
 
 
 @pytest.mark.parametrize("has_domain", [True, False])

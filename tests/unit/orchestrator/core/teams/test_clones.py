@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.orchestrator.core.teams.test_commands import Swarm, swarm
+from tests.support.cli.teams import Swarm, swarm
 
 __all__ = ["swarm"]
 pytestmark = pytest.mark.slow

@@ -1,11 +1,7 @@
 """Administrators and members use the command line against the real API."""
 
-import shlex
-from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 
 import pytest
 from swarm.identity.peers import Peer, Role
@@ -13,49 +9,21 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.users_pb2 import IdentityProvider, Rights
 
-from orchestrator.cli import main
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.console.usage import read_history
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.core.teams.sight import is_hidden_from
 from orchestrator.features.delivery.releases.progression import advance
-from tests.support.managers.api import DIGEST, ServedApi
-from tests.support.members import served_to_members, with_rights
-from tests.unit.orchestrator.stacks.compose.test_autoscaling import manifests
+from tests.support.cli.teams import Swarm, swarm
+from tests.support.managers.api import DIGEST
+from tests.support.members import with_rights
+from tests.support.stacks.manifests import manifests
+
+__all__ = ["swarm"]
 
 pytestmark = pytest.mark.slow
 BIND = "type=bind,src=/srv,dst=/srv"
-
-
-@dataclass
-class Swarm:
-    served: ServedApi
-    host: str
-    directory: Path
-    capsys: pytest.CaptureFixture[str]
-
-    def run(self, user: str, line: str, *, fails: bool = False) -> str:
-        code = main.run(["--host", self.host, "--tls", str(self.directory / user), *shlex.split(line)])
-        out, error = self.capsys.readouterr()
-        assert bool(code) == fails, (line, out, error)
-        return " ".join((error if fails else out).split())
-
-    def refused(self, user: str, line: str) -> str:
-        return self.run(user, line, fails=True)
-
-    def deploy(self, web: str = "", rest: str = "") -> str:
-        (file := self.directory / "compose.yaml").write_text(f"services: {{web: {{image: nginx, {web}}}}}\n{rest}")
-        return f"stack deploy --detach -c {file} shop"
-
-
-@pytest.fixture
-def swarm(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Swarm]:
-    with ServedApi(tmp_path / "s") as served, served_to_members(served, tmp_path) as host:
-        made = Swarm(served, host, tmp_path, capsys)
-        made.run("admin", "team create shop --domain *.Shop.test --port 8000-8009")
-        made.run("admin", "team create blog")
-        yield made
 
 
 def test_no_team_gets_the_name_of_an_image_that_others_pull(swarm: Swarm) -> None:

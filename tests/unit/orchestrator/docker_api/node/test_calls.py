@@ -14,11 +14,11 @@ from agent.node.membership import Membership
 from orchestrator.client.target import THIS_HOST, Endpoint
 from orchestrator.docker_api.apis import api_of_node
 from orchestrator.docker_api.remote import LocalDaemon, ManagersHere, Service
+from tests.support.agents.daemons import daemon_of
 from tests.support.agents.standalone import Images, Networks, Runtime
 from tests.support.docker_api.calls import ask, document
 from tests.support.managers.api import ServedApi
 from tests.support.waiting import until
-from tests.unit.agent.test_daemon import daemon_of
 
 WEB = {"Image": "web", "Cmd": ["sh"], "HostConfig": {"NetworkMode": "none"}}
 REQUESTS = {

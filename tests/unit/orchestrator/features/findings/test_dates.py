@@ -11,8 +11,8 @@ from orchestrator.features.findings import observer
 from orchestrator.features.findings.dates import Dates
 from orchestrator.features.findings.finding import Kind, finding
 from tests.support.managers.api import CONTEXT, Api
+from tests.support.managers.api_objects import service
 from tests.support.waiting import until
-from tests.unit.orchestrator.api.test_findings import service
 
 
 def since(dates: Dates, kind: Kind, now: float, own: float = 0.0) -> int:

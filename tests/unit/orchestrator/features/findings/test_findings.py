@@ -1,83 +1,24 @@
 """What the one list of findings names, and what is no reason to wake anybody."""
 
-from collections.abc import Sequence
 from dataclasses import replace
 
 import pytest
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.basics.clock import timestamp
-from swarm.rules.feature_levels import HEARTBEAT_LABEL, OLDEST, SUPPORTED, UPGRADE_LABEL
+from swarm.rules.feature_levels import HEARTBEAT_LABEL, OLDEST, UPGRADE_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.history import EventHistory
-from orchestrator.core.store.objects import StoreObject
 from orchestrator.core.volumes.waits import status_for_slot_data, why_missing, why_undecided
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.cluster.nodes import losses
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.features.findings.workloads.memory import memory_findings
 from orchestrator.features.findings.workloads.services import service_findings
-
-NOW = 1_800_000_000.0
-DAY = 86400.0
-
-
-def swarm(*objects: StoreObject) -> Snapshot:
-    return Snapshot().with_changes([Create(each) for each in objects])
-
-
-def node(name: str, *, manager: bool = False, version: str = "1.0") -> types.Node:
-    role = types.NODE_ROLE_MANAGER if manager else types.NODE_ROLE_WORKER
-    made = types.Node(id=name, role=role, spec=types.NodeSpec(name=name))
-    made.status.state = types.NODE_STATE_READY
-    made.status.since.CopyFrom(timestamp(NOW - DAY))
-    made.description.engine_version, made.description.feature_level = version, SUPPORTED
-    return made
-
-
-def managers(*names: str, lost: Sequence[str] = (), learners: Sequence[str] = ()) -> Observed:
-    members = (
-        MemberStatus(Member(name, ""), name not in lost, name == names[0], 1, learner=name in learners)
-        for name in names
-    )
-    return Observed(ConsensusStatus("leader", 1, names[0], 1, 1, tuple(members)))
-
-
-def three() -> list[types.Node]:
-    return [node(name, manager=True) for name in ("m1", "m2", "m3")]
-
-
-def kinds(found: Sequence[Finding]) -> list[str]:
-    return [f"{each.severity} {each.name} {each.kind}" for each in found]
-
-
-def service(name: str = "db", *, volume: str = "", image: str = "db") -> types.Service:
-    made = types.Service(id=name, spec=types.ServiceSpec(name=name), revision_id="r")
-    made.meta.created_at.CopyFrom(timestamp(NOW))
-    made.spec.mode.replicated.replicas = 1
-    made.spec.task.container.image = image
-    if volume:
-        made.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=volume, target="/data")
-    return made
-
-
-def task(
-    id_: str, state: types.TaskState.ValueType, *, on: str = "m1", ran: float = 0.0, ended: float = 0.0, error: str = ""
-) -> types.Task:
-    """`ran` and `ended`: how many seconds ago it began to run and reached its state."""
-    made = types.Task(id=id_, service_id="db", service_name="db", revision_id="r", slot=1, node_id=on)
-    over = state >= types.TASK_STATE_COMPLETE
-    made.desired_state = types.TASK_STATE_SHUTDOWN if over else types.TASK_STATE_RUNNING
-    made.status.state, made.status.error = state, error
-    made.status.recorded_at.CopyFrom(timestamp(NOW - ended))
-    made.status.at.CopyFrom(timestamp(NOW - ended))
-    if ran:
-        made.status.running_since.CopyFrom(timestamp(NOW - ran))
-    return made
+from tests.support.snapshots.findings import DAY, NOW, kinds, managers, node, service, swarm, task, three
 
 
 def test_three_managers_and_a_service_that_runs_are_well() -> None:

@@ -2,25 +2,14 @@
 
 from swarm.rules.reports import FREE_SPACE
 from swarm.v1 import types_pb2 as types
-from swarm.v1.teams_pb2 import Team, TeamSpec
 
 from orchestrator.api.overview import status_of
 from orchestrator.console.pages.overview import findings_page
 from orchestrator.console.rights import Rights
 from orchestrator.features.findings import all_findings
 from orchestrator.features.findings.teams import member_of
-from tests.unit.orchestrator.features.findings.test_findings import (
-    NOW,
-    kinds,
-    managers,
-    node,
-    service,
-    swarm,
-    task,
-    three,
-)
+from tests.support.snapshots.findings import NOW, TEAMS, kinds, managers, node, service, swarm, task, three
 
-TEAMS = [Team(id=name, spec=TeamSpec(name=name)) for name in ("db", "shop")]
 RUNNING = types.TASK_STATE_RUNNING
 
 

@@ -20,8 +20,8 @@ from orchestrator.core.store.hidden import without_hidden
 from orchestrator.features.notifications.notifier import LEADERLESS_DELAY, Notifier
 from orchestrator.features.notifications.settling import DEBOUNCE_DELAY
 from tests.support.managers.api import CONTEXT, Api
+from tests.support.snapshots.findings import service
 from tests.support.waiting import idle
-from tests.unit.orchestrator.features.findings.test_findings import service
 
 URL = "https://chat.example/hooks/secret"
 

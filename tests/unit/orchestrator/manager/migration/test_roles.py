@@ -12,7 +12,7 @@ from orchestrator.core.queries.roles import is_cache_volume, role_of
 from orchestrator.core.services.changes import update_service
 from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from orchestrator.manager.migration.roles import migrate_roles
-from tests.unit.orchestrator.manager.migration.test_steps import stored
+from tests.support.managers.earlier_store import stored
 
 DATABASE, APPLICATION, UNDECLARED = types.DATA_ROLE_DATABASE, types.DATA_ROLE_APPLICATION, types.DATA_ROLE_UNDECLARED
 DOMAIN = [{"domain": "example.com", "port": 80}]

@@ -6,7 +6,6 @@ from itertools import count
 import pytest
 from swarm.basics.clock import rfc3339
 from swarm.basics.errors import NotLeader, Unavailable
-from swarm.basics.ids import id_source
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rules.feature_levels import (
     CLEANUP_DELAY,
@@ -22,27 +21,10 @@ from swarm.v1.sources_pb2 import Source, SourceDeployment
 from swarm.v1.teams_pb2 import Team
 
 from orchestrator.core.store import Create, Transactions, Update, copy_of, kinds
-from orchestrator.manager.migration.steps import Migration
-from tests.support.managers.dispatcher_worlds import World
+from tests.support.managers.earlier_store import OldSwarm, stored
 from tests.support.waiting import idle
 
 DAY = 24 * 3600
-
-
-class OldSwarm(World):
-    @property
-    def cluster(self) -> types.Cluster:
-        return self.store.snapshot().cluster
-
-    def migration(self) -> Migration:
-        """That of a manager that has just started."""
-        return Migration(self.store, self.transactions, self.clock, id_source())
-
-
-async def stored(*objects, level: int = 6, **spec) -> OldSwarm:
-    swarm = OldSwarm()
-    await swarm.commit(Create(types.Cluster(id="c", feature_level=level, spec=spec)), *map(Create, objects))
-    return swarm
 
 
 async def migrated(*objects, level: int = 6, **spec) -> OldSwarm:

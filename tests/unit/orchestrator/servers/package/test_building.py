@@ -1,24 +1,16 @@
 """The package as a file. tests/cluster/servers/test_package.py installs it."""
 
-import io
 import random
 import subprocess
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 
 import pytest
 from swarm.basics.errors import InvalidArgument
 
-from orchestrator.servers.package import Package, PackageTarget, build, contents, deb, describe, elf
+from orchestrator.servers.package import Package, PackageTarget, build, contents, describe, elf
+from tests.support.servers.small_package import FIELDS, small_package
 
 TARGET = PackageTarget("amd64")
-FIELDS = {"Package": "swarmctl", "Version": "26.101.5+py313.0123abcd", "Architecture": "arm64", "Description": "a\n b"}
-
-
-def small_package(**changes: str) -> bytes:
-    stream = io.BytesIO()
-    files = {"usr/bin/a": b"#!/bin/sh\n", "usr/bin/b": PurePosixPath("a"), f"usr/share/{'é' * 90}": b"odd"}
-    deb.write(stream, {**FIELDS, **changes}, {}, files, 1_700_000_000)
-    return stream.getvalue()
 
 
 def dpkg_deb(*words: str | Path) -> str:

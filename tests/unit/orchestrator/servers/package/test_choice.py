@@ -8,7 +8,7 @@ from swarm.version import VERSION
 
 from orchestrator.servers.package import PackageTarget
 from orchestrator.servers.package.choice import Packages
-from tests.unit.orchestrator.servers.package.test_building import small_package
+from tests.support.servers.small_package import small_package
 
 
 def test_a_new_host_gets_only_the_version_of_its_swarm() -> None:

@@ -12,7 +12,7 @@ from orchestrator.servers.setup.choices import choose_pool
 from orchestrator.servers.setup.plan import plan
 from orchestrator.servers.setup.probes import peers_of
 from tests.support.managers.dispatcher_worlds import node
-from tests.unit.orchestrator.servers.setup.test_plan import RUNNING, host, wish
+from tests.support.servers.setup_facts import RUNNING, host, wish
 
 SWARM = replace(RUNNING, nodes=[node(1, manager=True), node(2)], encrypted=True)
 ROUTES = """any-route default via 172.31.1.1 dev eth0

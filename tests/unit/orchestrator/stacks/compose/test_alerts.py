@@ -7,7 +7,7 @@ from swarm.specs.comparison import changed_in_tasks, changed_settings
 from swarm.specs.services import check_service_spec
 from swarm.v1.types_pb2 import Alert, Autoscale, ServiceSpec
 
-from tests.unit.orchestrator.stacks.compose.test_converting import stack
+from tests.support.stacks.compose import stack
 
 SCALED = "deploy: {x-autoscale: {max: 5, expr: max(jobs), target: 0.5}}"
 

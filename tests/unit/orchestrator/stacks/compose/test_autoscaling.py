@@ -12,24 +12,11 @@ from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import FileAccess
 from orchestrator.stacks.model import Stack
-from tests.unit.orchestrator.stacks.compose.test_converting import stack
-from tests.unit.orchestrator.stacks.compose.test_kubernetes import other
+from tests.support.stacks.compose import stack
+from tests.support.stacks.manifests import manifests
 
 CPU = "{type: Resource, resource: {name: cpu, target: {%s}}}"
 MEMORY = "{type: Resource, resource: {name: memory, target: {type: Utilization, averageUtilization: 50}}}"
-
-
-def manifests(
-    fields: str = "", *, resources: str = "requests: {cpu: 500m}", target: str = "o", replicas: int = 5
-) -> str:
-    containers = f"[{{name: a, image: x, resources: {{{resources}}}}}, {{name: b, image: x}}]"
-    workload = f"spec: {{replicas: {replicas}, template: {{spec: {{containers: {containers}}}}}}}"
-    scaler = (
-        f"scaleTargetRef: {{apiVersion: apps/v1, kind: Deployment, name: {target}}}, minReplicas: 2, maxReplicas: 4"
-    )
-    return other("Deployment", "apps/v1", workload) + other(
-        "HorizontalPodAutoscaler", "autoscaling/v2", f"spec: {{{scaler}, {fields}}}"
-    )
 
 
 def deployed(text: str, *, may_autoscale: bool = True) -> tuple[Stack, list[str]]:

@@ -14,9 +14,8 @@ from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import Deployed, FileAccess
 from orchestrator.stacks.model import CurrentObjects, Stack
 from orchestrator.stacks.restoring import restored_stack
-from tests.unit.orchestrator.api.volumes.test_moves import world
-from tests.unit.orchestrator.stacks.compose.test_kubernetes import CLAIM, MOUNT, other, pod
-from tests.unit.orchestrator.stacks.compose.test_kubernetes_defaults import local_volume
+from tests.support.snapshots.volumes import world
+from tests.support.stacks.manifests import CLAIM, MOUNT, local_volume, other, pod
 
 
 def deploy(text: str, before: Stack | None = None, *, is_older: bool = False, needs_inputs: bool = True) -> Stack:

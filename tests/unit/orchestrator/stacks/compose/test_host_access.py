@@ -15,8 +15,8 @@ from orchestrator.core.teams.admission import check_spec
 from orchestrator.core.teams.settings import check_settings
 from orchestrator.stacks.compose.docker_swarm import DockerSwarm, stacks_of
 from orchestrator.stacks.compose.nodes import Problems
-from tests.unit.orchestrator.stacks.compose.test_converting import service, stack
-from tests.unit.orchestrator.stacks.compose.test_kubernetes import pod
+from tests.support.stacks.compose import service, stack
+from tests.support.stacks.manifests import pod
 
 
 def reserving(requests: str, key: str = "devices") -> str:

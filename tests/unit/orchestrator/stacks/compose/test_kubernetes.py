@@ -19,18 +19,10 @@ from orchestrator.cli.commands.stack.files import as_compose_file
 from orchestrator.cli.flags.text_files import list_directory, read_text_if_there
 from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems, plain
-from tests.unit.orchestrator.stacks.compose.test_converting import stack
+from tests.support.stacks.compose import stack
+from tests.support.stacks.manifests import CLAIM, MOUNT, other, pod
 
 MANIFESTS = Path(__file__).with_name("manifests.yaml").read_text()
-
-
-def pod(container: str = "", spec: str = "") -> str:
-    head = "kind: Pod\napiVersion: v1\nmetadata: {name: p}"
-    return f"{head}\nspec: {{containers: [{{name: c, image: x, {container}}}], {spec}}}\n"
-
-
-def other(kind: str, version: str = "v1", fields: str = "") -> str:
-    return f"---\n{{apiVersion: {version}, kind: {kind}, metadata: {{name: o}}, {fields}}}\n"
 
 
 def model(directory: Path, *files: str) -> Any:
@@ -137,8 +129,6 @@ def test_a_suspended_job_has_no_tasks() -> None:
     assert job.mode.HasField("replicated_job") and job.mode.replicated_job.total_completions == 0
 
 
-CLAIM = "volumes: [{name: v, persistentVolumeClaim: {claimName: o}}]"
-MOUNT = "volumeMounts: [{name: v, mountPath: /v}]"
 WARNINGS = {
     "spec.shareProcessNamespace: ignored: the containers do not see": pod(spec="shareProcessNamespace: true"),
     "emptyDir.medium: ignored: the files are on": pod(MOUNT, "volumes: [{name: v, emptyDir: {medium: HugePages}}]"),

@@ -15,8 +15,8 @@ from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import Deployed, FileAccess
 from orchestrator.stacks.hooks import drop_phases
 from orchestrator.stacks.model import CurrentObjects
-from tests.unit.orchestrator.stacks.compose.test_converting import stack
-from tests.unit.orchestrator.stacks.compose.test_kubernetes import CLAIM, MOUNT, other, pod
+from tests.support.stacks.compose import stack
+from tests.support.stacks.manifests import local_volume, other, pod
 
 
 def cache(name: str = "my-cache") -> str:
@@ -87,13 +87,6 @@ def test_the_node_checks_the_user_if_only_the_image_names_it() -> None:
 
 def test_a_tiny_request_is_rounded_up() -> None:
     assert stack(pod("resources: {requests: {memory: 1Mi}}")).services[0].task.reservations.memory_bytes == 4 << 20
-
-
-def local_volume(nodes: str) -> str:
-    rule = f"{{key: kubernetes.io/hostname, operator: In, values: [{nodes}]}}"
-    affinity = f"{{required: {{nodeSelectorTerms: [{{matchExpressions: [{rule}]}}]}}}}"
-    volume = other("PersistentVolume", fields=f"spec: {{local: {{path: /disk}}, nodeAffinity: {affinity}}}")
-    return pod(MOUNT, CLAIM) + volume + other("PersistentVolumeClaim", fields="spec: {volumeName: o}")
 
 
 def test_a_local_volume_chooses_the_node() -> None:

@@ -12,8 +12,8 @@ from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import FileAccess
 from orchestrator.stacks.model import Stack
-from tests.unit.orchestrator.stacks.compose.test_converting import stack
-from tests.unit.orchestrator.stacks.compose.test_kubernetes import MOUNT, other, pod
+from tests.support.stacks.compose import stack
+from tests.support.stacks.manifests import MOUNT, other, pod
 
 
 def redeployed(text: str, before: Stack, level: int = SUPPORTED) -> tuple[Stack, str]:

@@ -5,7 +5,7 @@ from swarm.basics.errors import InvalidArgument
 from swarm.specs.services import show_dependency
 from swarm.v1 import types_pb2 as types
 
-from tests.unit.orchestrator.stacks.compose.test_converting import stack
+from tests.support.stacks.compose import stack
 
 
 def test_steps_inherit_from_their_service_and_wait_for_each_other() -> None:

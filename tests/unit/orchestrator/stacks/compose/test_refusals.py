@@ -9,7 +9,7 @@ from swarm.basics.errors import InvalidArgument
 from orchestrator.stacks.compose.keys import MODEL
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.shapes import Items, Record, Shape, Table
-from tests.unit.orchestrator.stacks.compose.test_converting import service, stack
+from tests.support.stacks.compose import service, stack
 
 
 def refusals(shape: Shape, path: str = "") -> Iterator[tuple[str, str]]:

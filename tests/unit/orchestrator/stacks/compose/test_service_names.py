@@ -3,7 +3,7 @@
 import pytest
 from swarm.basics.errors import InvalidArgument
 
-from tests.unit.orchestrator.stacks.compose.test_converting import stack
+from tests.support.stacks.compose import stack
 
 
 def test_a_key_with_dots_works_wherever_a_file_names_a_service() -> None:

@@ -2,7 +2,6 @@
 
 import os
 import stat
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -12,22 +11,9 @@ from agent.images.build.files import remote
 from agent.images.build.files.digests import Digests
 from agent.images.build.files.git import checkout
 from agent.images.build.graph import Git
-from tests.support.images.build_sources import Client, Site
+from tests.support.images.build_sources import Client, Site, commit, git
 from tests.support.images.git_over_ssh import serving_over_ssh, ssh_agent
 from tests.support.trees import read_tree, write_tree
-
-
-def git(directory: Path, *arguments: str) -> str:
-    command = ["git", "-C", str(directory), "-c", "user.name=T", "-c", "user.email=t@example.com", *arguments]
-    variables = {"PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1"}
-    return subprocess.run(command, env=variables, check=True, capture_output=True, text=True).stdout.strip()
-
-
-def commit(repository: Path, files: dict[str, str]) -> str:
-    git(write_tree(repository, files), "init", "--initial-branch=main")
-    git(repository, "add", "--", *files)
-    git(repository, "commit", "--message=change")
-    return git(repository, "rev-parse", "HEAD")
 
 
 @pytest.fixture

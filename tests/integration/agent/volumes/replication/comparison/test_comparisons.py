@@ -18,9 +18,9 @@ from agent.volumes.blocks import files
 from agent.volumes.replication import capture, rounds
 from agent.volumes.replication.comparison import pieces, receiver, schedule, sender
 from agent.volumes.replication.comparison.pieces import PIECE_BYTES
-from tests.integration.agent.volumes.replication.test_copies import AUTHORITY
 from tests.support.managers.certificates import WORKER
 from tests.support.volumes.compared_pair import Pair, files_of, rot, write_counter
+from tests.support.volumes.copying import AUTHORITY
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

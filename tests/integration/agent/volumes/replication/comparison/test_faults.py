@@ -12,10 +12,10 @@ from agent.volumes.copies import CopyStore
 from agent.volumes.replication import capture, rounds
 from agent.volumes.replication.comparison import schedule
 from agent.volumes.replication.comparison.pieces import PIECE_BYTES
-from tests.integration.agent.volumes.replication.test_capture import TICK
-from tests.integration.agent.volumes.replication.test_slow_writes import SlowWrite
 from tests.support.loop_disks import Disk
 from tests.support.volumes.compared_pair import Pair, files_of, rot, write_counter
+from tests.support.volumes.copying import TICK
+from tests.support.volumes.slow_write import SlowWrite
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]

@@ -9,7 +9,6 @@ import lzma
 import os
 import random
 import stat
-import struct
 import tarfile
 import threading
 from collections.abc import Callable
@@ -25,11 +24,10 @@ from agent.images.build.files.copying import copy, make_directory, write_text
 from agent.images.build.files.unpacking import zstd
 from agent.images.build.graph import Context, Copy, MakeDirectory, Selection, Text
 from tests.support.hostile_archives import OUTSIDE, Member, tar
-from tests.support.trees import random_path, random_pattern, random_tree, read_tree, write_tree
+from tests.support.trees import NET_RAW, random_path, random_pattern, random_tree, read_tree, write_tree
 from tests.support.waiting import idle
 
 ACCOUNTS = {"etc/passwd": "app:x:1000:2000::/home/app:/bin/sh\n", "etc/group": "staff:x:50:\n"}
-NET_RAW = struct.pack("<5I", 0x02000001, 1 << 13, 0, 0, 0)  # as `setcap cap_net_raw+ep` writes it
 
 
 class Trees:

@@ -13,8 +13,7 @@ from swarm.basics.errors import NotFound
 
 from agent.images.build.files.digests import Digests
 from agent.images.build.graph import Context, Copy, Selection
-from tests.support.trees import write_tree
-from tests.unit.agent.images.build.files.test_copying import NET_RAW
+from tests.support.trees import NET_RAW, write_tree
 
 FILES = {"d/a": "same", "d/b": "same", "d/link": "-> a", "d/e/": "", "other": "", "to-a": "-> d/a"}
 

@@ -8,8 +8,8 @@ from swarm.v1.traffic_pb2 import Responses
 
 from orchestrator.cli import main
 from orchestrator.cli.progress.comparison import comparison_lines
+from tests.support.cli.real_manager import Run, managers, swarmctl
 from tests.support.managers.api import ServedApi
-from tests.unit.orchestrator.cli.commands.service.test_revisions import Run, managers, swarmctl
 
 __all__ = ["managers", "swarmctl"]
 

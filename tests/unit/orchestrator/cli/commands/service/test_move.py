@@ -12,7 +12,7 @@ from orchestrator.cli.commands.service import move
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from orchestrator.core.volumes.homes import set_primary
 from tests.support.managers.api import ServedApi
-from tests.unit.orchestrator.api.volumes.test_moves import node, service, volume
+from tests.support.snapshots.volumes import node, service, volume
 
 
 @pytest.mark.parametrize(

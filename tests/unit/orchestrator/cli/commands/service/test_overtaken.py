@@ -5,10 +5,9 @@ from unittest.mock import Mock
 import pytest
 
 from orchestrator.cli.progress import wait
-from tests.unit.orchestrator.cli.commands.stack import test_releases
-from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, Swarm
+from tests.support.cli.releases import COMPOSE, Swarm, swarm
 
-swarm = test_releases.swarm
+__all__ = ["swarm"]
 
 
 @pytest.fixture

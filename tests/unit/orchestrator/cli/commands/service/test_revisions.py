@@ -1,36 +1,15 @@
 """`service history`, `diff`, `rollback --to`, `--dry-run`, `stop`, `start`,
 `--depends-on` and `rebalance`, against the managers' real API."""
 
-from collections.abc import Callable, Iterator
-from pathlib import Path
-
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli import main
 from orchestrator.core.controllers.core import ControlCore
 from orchestrator.core.store import Create, Update, copy_of
+from tests.support.cli.real_manager import Run, managers, swarmctl
 from tests.support.managers.api import ServedApi
 
-Run = Callable[..., str]
-
-
-@pytest.fixture
-def managers(tmp_path: Path) -> Iterator[ServedApi]:
-    with ServedApi(tmp_path / "control.sock") as served:
-        yield served
-
-
-@pytest.fixture
-def swarmctl(managers: ServedApi, capsys: pytest.CaptureFixture[str]) -> Run:
-    def run(*words: str, code: int = 0) -> str:
-        capsys.readouterr()
-        ended = main.run(["--host", managers.host, *words])
-        captured = capsys.readouterr()
-        assert ended == code, captured.err
-        return captured.err if code else captured.out
-
-    return run
+__all__ = ["managers", "swarmctl"]
 
 
 @pytest.fixture

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator
 from typing import Any, cast
 
 import pytest
-from swarm.basics.clock import duration, timestamp
 from swarm.basics.errors import AlreadyExists, Conflict, NotFound, Unavailable
 from swarm.basics.names import STACK_LABEL
 from swarm.v1 import control_pb2 as control
@@ -16,59 +15,10 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.commands.service import scale
 from orchestrator.cli.objects.task_table import in_order
 from orchestrator.cli.progress import wait as waiting
+from tests.support.cli.responses import ID, progress, service, summary, task
 from tests.support.cli.scripted import Result, Script
 
 Run = Callable[..., Result]
-ID = "websvcwebsvcwebsvcwebsvc0"
-
-
-def service(name: str = "web", replicas: int = 3, version: int = 7, **fields: Any) -> types.Service:
-    made = types.Service(id=ID, meta=types.Meta(version=version), revision_id="r1", **fields)
-    made.spec.name = name
-    made.spec.mode.replicated.replicas = replicas
-    made.spec.task.container.image = "nginx:1"
-    return made
-
-
-def summary(running: int = 3, desired: int = 3, healthy: int | None = None, **fields: Any) -> control.ServiceSummary:
-    return control.ServiceSummary(
-        service=service(replicas=desired, **fields),
-        desired=desired,
-        running=running,
-        healthy=running if healthy is None else healthy,
-    )
-
-
-def task(slot: int, state: int = types.TASK_STATE_RUNNING, age: float = 5.0, **fields: Any) -> types.Task:
-    made = types.Task(
-        id=f"task{slot}" + "0" * 20,
-        service_id=ID,
-        service_name="web",
-        revision_id="r1",
-        slot=slot,
-        node_id="n1",
-        desired_state=types.TASK_STATE_RUNNING,
-        **fields,
-    )
-    made.status.state = state  # type: ignore[assignment]
-    made.status.at.CopyFrom(timestamp(time.time() - age))
-    return made
-
-
-def progress(
-    running: int, converged: bool, tasks: list[types.Task] | None = None, watching: float = 0, **fields: Any
-) -> control.ServiceProgress:
-    shown = tasks if tasks is not None else [task(slot + 1) for slot in range(running)]
-    return control.ServiceProgress(
-        summary=summary(running=running, **fields),
-        tasks=shown,
-        arrived=[one.status.state == types.TASK_STATE_RUNNING for one in shown],
-        arrived_count=running,
-        converged=converged,
-        outcome=control.OUTCOME_CONVERGED if converged else control.OUTCOME_UNSPECIFIED,
-        message="service web converged" if converged else "",
-        watching=duration(watching) if watching else None,
-    )
 
 
 def ended(outcome: control.Outcome.ValueType, message: str) -> control.ServiceProgress:

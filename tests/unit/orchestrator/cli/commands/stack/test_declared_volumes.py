@@ -4,8 +4,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Create
-from tests.unit.orchestrator.cli.commands.stack.test_empty_volumes import compose
-from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm, swarm
+from tests.support.cli.releases import Swarm, compose, swarm
 
 __all__ = ["swarm"]
 

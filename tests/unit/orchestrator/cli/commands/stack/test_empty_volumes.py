@@ -15,15 +15,10 @@ from swarm.v1.node_pb2 import FindNodeVolumeResponse
 from orchestrator.core.store import SetTaskStatus, Update, copy_of
 from orchestrator.features.delivery.releases.contents import capture_stack
 from orchestrator.features.delivery.releases.left_data import describe_data_left_behind
+from tests.support.cli.releases import QUICK, SilentAgent, Swarm, compose
 from tests.support.managers.api import ServedApi
-from tests.unit.orchestrator.cli.commands.stack.test_releases import SilentAgent, Swarm
 
-QUICK = "{update_config: {monitor: 1ms}, rollback_config: {monitor: 1ms}}"
 FRESH = "{labels: {swarm.fresh: 'true'}}"
-
-
-def compose(mount: str = "data:/data", volumes: str = "data: , date: ", service: str = "db") -> str:
-    return f"services: {{{service}: {{image: 'db:1', volumes: ['{mount}'], deploy: {QUICK}}}}}\nvolumes: {{{volumes}}}"
 
 
 class Agent(SilentAgent):

@@ -5,11 +5,11 @@ from swarm.specs.scheduling.modes import current_replicas
 
 from orchestrator.cli.commands.stack import deploy
 from orchestrator.stacks.states import is_finished
+from tests.support.cli.releases import Swarm, swarm
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.cli.commands.stack import test_releases
-from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm
 
-swarm = test_releases.swarm
+__all__ = ["swarm"]
+
 HEADING = "Warning: deploying these files undoes manual changes:"
 QUICK = "update_config: {monitor: 1ms}, rollback_config: {monitor: 1ms}"
 AUTOSCALE = "x-autoscale: {max: 4, cpus: 0.5},"

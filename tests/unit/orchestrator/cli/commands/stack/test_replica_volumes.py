@@ -16,10 +16,10 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 from orchestrator.core.store import Update, copy_of
 from orchestrator.manager.migration.roles import migrate_roles
+from tests.support.cli.releases import SilentAgent, Swarm
 from tests.support.docker_api.calls import SwarmClient
 from tests.support.managers.api import ServedApi
 from tests.support.waiting import until
-from tests.unit.orchestrator.cli.commands.stack.test_releases import SilentAgent, Swarm
 
 CREATE = "service create -d --name web --mount source=files,target=/data"
 QUICK = "update_config: {monitor: 1ms}, rollback_config: {monitor: 1ms}"

@@ -14,11 +14,11 @@ from orchestrator.cli.commands.stack import images
 from orchestrator.cli.formatting import output
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.store import Update, copy_of
+from tests.support.cli.releases import COMPOSE, SECOND, Swarm, swarm
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.cli.commands.stack import test_releases
-from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm
 
-swarm = test_releases.swarm
+__all__ = ["swarm"]
+
 POLICY = "x-release: {rehearse: true, checks: {web: smoke --all}, allow-egress: ['10.0.0.9:443']}\n"
 WITH_DATA = COMPOSE.replace("'web:1'", "'web:1', volumes: ['rows:/rows']") + "volumes: {rows: {}}\n"
 

@@ -18,10 +18,10 @@ from swarm.v1.system_pb2 import PortConflictsResponse
 from orchestrator.backups import restores
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.store import Create, Update, copy_of, kinds
+from tests.support.cli.releases import COMPOSE, SilentAgent, Swarm, swarm
+from tests.support.cli.signed_images import CREATE, Agent, agent, digest_of
 from tests.support.supervision import StrictSupervisor
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SilentAgent, Swarm, swarm
-from tests.unit.orchestrator.cli.commands.test_trust import CREATE, Agent, agent, digest_of
 
 __all__ = ["agent", "swarm"]
 

@@ -11,11 +11,11 @@ from swarm.basics.errors import OutcomeUnknown, PermissionDenied
 from orchestrator.cli import main
 from orchestrator.cli.commands.stack import deploy, diff
 from orchestrator.cli.commands.stack.following import Follower
+from tests.support.cli.releases import COMPOSE, SECOND, Swarm, swarm
 from tests.support.managers.api import DIGEST
-from tests.unit.orchestrator.cli.commands.stack import test_releases
-from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm
 
-swarm = test_releases.swarm
+__all__ = ["swarm"]
+
 Run = Callable[..., dict[str, Any]]
 WITH_PASSWORDS = COMPOSE.replace("'web:1'", "'web:1', environment: [PW=sesame1], command: serve sesame1") + (
     "secrets: {key: {content: sesame1}}\nx-release: {checks: {web: smoke sesame1}}\n"

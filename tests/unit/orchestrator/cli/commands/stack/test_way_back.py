@@ -5,11 +5,11 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.store import Remove, SetTaskStatus, kinds
 from orchestrator.stacks.states import is_finished
+from tests.support.cli.releases import Swarm, swarm
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.cli.commands.stack import test_releases
-from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm
 
-swarm = test_releases.swarm
+__all__ = ["swarm"]
+
 KINDS = ["secret", "config", "network"]
 QUICK = "deploy: {update_config: {monitor: 1ms}, rollback_config: {monitor: 1ms}}"
 

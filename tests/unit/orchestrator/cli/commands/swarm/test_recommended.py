@@ -3,7 +3,7 @@ from unittest.mock import Mock
 import pytest
 
 from orchestrator.cli.commands.swarm import recommended
-from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm, swarm
+from tests.support.cli.releases import Swarm, swarm
 
 __all__ = ["swarm"]
 

@@ -23,10 +23,10 @@ from swarm.v1.stacks_pb2 import ReleaseFile
 
 from orchestrator.core.store import Create, Store
 from orchestrator.core.store.audit import OTHER_BYTES, AuditLog
+from tests.support.cli.releases import COMPOSE, SECOND, Swarm, swarm
 from tests.support.clock import ManualClock
 from tests.support.managers.api import CONTEXT, Api
 from tests.support.managers.marked_world import running_world
-from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, SECOND, Swarm, swarm
 
 __all__ = ["swarm"]
 

@@ -1,7 +1,6 @@
 """`swarmctl status` and `swarmctl service explain` as users see them."""
 
 import json
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -11,28 +10,11 @@ from swarm.v1.overview_pb2 import Finding, GetStatusResponse
 from orchestrator.cli import main
 from orchestrator.cli.commands.system.status import status_lines
 from orchestrator.core.store import Create, Update, copy_of
+from tests.support.cli.manager_and_worker import Run, managers, run, uploads
 from tests.support.managers.api import ServedApi, web
-from tests.unit.orchestrator.api.test_findings import service, task, worker
+from tests.support.managers.api_objects import worker
 
-Run = Callable[..., tuple[int, str]]
-
-
-@pytest.fixture
-def managers(tmp_path: Path) -> Iterator[ServedApi]:
-    with ServedApi(tmp_path / "control.sock") as made:
-        node = copy_of(made.api.snapshot.nodes["m1"])
-        node.status.CopyFrom(types.NodeStatus(state=types.NODE_STATE_READY))
-        made.commit([Update(node)])
-        yield made
-
-
-@pytest.fixture
-def run(managers: ServedApi, capsys: pytest.CaptureFixture[str]) -> Run:
-    def run(*words: str) -> tuple[int, str]:
-        capsys.readouterr()
-        return main.run(["--host", managers.host, *words]), capsys.readouterr().out
-
-    return run
+__all__ = ["managers", "run", "uploads"]
 
 
 def test_the_exit_code_says_whether_the_swarm_is_healthy(managers: ServedApi, run: Run) -> None:
@@ -128,18 +110,6 @@ def test_a_members_status_says_nothing_of_the_nodes_whose_problems_it_omits() ->
     assert list(status_lines(response, 80)) == ["Your services are healthy: 1 service, 2 running tasks"]
     response.leader = ""
     assert "may be outdated" in next(status_lines(response, 200))
-
-
-@pytest.fixture
-def uploads(managers: ServedApi) -> None:
-    """The service `web` has its only task and its volume on w1."""
-    node, running = worker("w1", 2), task(1, types.TASK_STATE_RUNNING, "id-w1")
-    node.spec.labels["zone"] = "a"
-    running.status.running_since.FromSeconds(1)
-    _, changes = service(managers.api, replicas=1)
-    for change in changes:
-        change.object.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="uploads", target="/u")
-    managers.commit([Create(node), *changes, Create(running)])
 
 
 @pytest.mark.usefixtures("uploads")

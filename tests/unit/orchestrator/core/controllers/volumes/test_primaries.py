@@ -13,7 +13,7 @@ from orchestrator.core.volumes.copies import choose_copies
 from orchestrator.core.volumes.failover import successor_copy
 from orchestrator.core.volumes.homes import default_copy
 from orchestrator.features.findings.storage.remedies import remedy_commands
-from tests.unit.orchestrator.api.volumes import test_moves as make
+from tests.support.snapshots import volumes as make
 
 NOW = 1_800_000_000.0
 

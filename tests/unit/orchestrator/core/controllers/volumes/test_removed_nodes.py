@@ -7,7 +7,7 @@ from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Remove, Snapshot, copy_of, kinds
 from orchestrator.core.volumes.removed_nodes import remember_data
-from tests.unit.orchestrator.api.volumes.test_moves import node, service, task, volume, world
+from tests.support.snapshots.volumes import node, service, task, volume, world
 
 
 def holder(number: int, **used: bool) -> types.Node:

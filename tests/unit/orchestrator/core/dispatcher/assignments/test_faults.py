@@ -10,8 +10,7 @@ from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.store import Create, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.features.findings.cluster.faults import fault_findings
-from tests.simulation.control_plane.test_faults import raising
-from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import (
+from tests.support.managers.dispatcher_worlds import (
     BACK,
     ENDPOINT,
     NETWORK,
@@ -23,6 +22,7 @@ from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import (
     service,
     task,
 )
+from tests.support.simulations.control_plane.actions import raising
 
 BUGS = [
     (task_records, "endpoints_of", lambda found, *_: found.id == "t1"),

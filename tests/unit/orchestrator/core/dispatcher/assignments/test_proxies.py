@@ -1,81 +1,22 @@
 """What proxy nodes hold, and that no other node gets a key."""
 
 import random
-from typing import Any
 
 import pytest
-from swarm.basics.packing import unpacked
 from swarm.rules.routing import routed_service
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.proxy_pb2 import ProxySettings
 from swarm.v1.routes_pb2 import Route, RouteSecret
-from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
 from swarm.v1.users_pb2 import Credential, Rights, SiteCookie, User, UserSpec
 
 from agent.proxy.sites import sites_of
 from agent.proxy.snapshot import ProxySnapshot
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
-from orchestrator.core.store import Change, Create, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.core.store import Change, Create, Remove, Update, copy_of, kinds
 from orchestrator.features.findings.routes.proxies import proxy_findings
-from tests.support.managers.dispatcher_worlds import BACK, INGRESS, World, node, revision, service, task
-from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import complete
-
-NODES = ("n1", "n2", "n3")
-
-
-class Swarm:
-    """The manager n1 and the workers n2 and n3, with the mirrors that their agents build from the differences."""
-
-    async def start(self) -> Swarm:
-        self.world = World()
-        await self.world.initialize(0)
-        nodes = [node(number, manager=number == 1) for number in (1, 2, 3)]
-        self.mirrors = Mirrors(await self.world.commit(*map(Create, nodes)))
-        self.agents = {node_id: complete(self.mirrors, node_id) for node_id in NODES}
-        _, self._watch = self.world.store.watch()
-        return self
-
-    @property
-    def snapshot(self) -> Snapshot:
-        return self.world.store.snapshot()
-
-    async def commit(self, *changes: Change) -> MirrorDiff:
-        await self.world.commit(*changes)
-        events = self._watch.take()
-        assert events is not None and events.changes is not None
-        diff = self.mirrors.apply(events.snapshot, [(change.kind, change.id) for change in events.changes])
-        assert diff is not None
-        fresh = Mirrors(events.snapshot)
-        for node_id, agent in self.agents.items():
-            agent.take(wire.messages(diff.of(node_id).values(), epoch=1, index=diff.index, complete=False))
-            assert agent.objects == complete(self.mirrors, node_id).objects == complete(fresh, node_id).objects
-        return diff
-
-    def held(self, node_id: str) -> dict[str, Any]:
-        """The objects of other kinds than tasks and networks, by id."""
-        carriers = [each for each in self.agents[node_id].objects.values() if each.HasField("other")]
-        assert all(each.memory_only for each in carriers)
-        found: list[Any] = [unpacked(each.other) for each in carriers]
-        return {each.id: each for each in found}
-
-    def select(self, *constraints: str) -> Change:
-        assert self.snapshot.cluster is not None
-        cluster = copy_of(self.snapshot.cluster)
-        cluster.spec.proxy.constraints[:] = constraints
-        return Update(cluster)
-
-
-def routed(service_id: str, *routes: Route) -> types.Service:
-    made = service(service_id, BACK)
-    made.spec.routes.extend(routes)
-    return made
-
-
-def certificate(id_: str, name: str, *, in_use: bool = True) -> SiteCertificate:
-    return SiteCertificate(id=id_, spec=SiteCertificateSpec(name=name), private_key_pem=b"key", in_use=in_use)
+from tests.support.managers.dispatcher_worlds import BACK, INGRESS, revision, task
+from tests.support.managers.proxy_assignments import NODES, Swarm, certificate, routed
 
 
 def secret(id_: str) -> types.Secret:

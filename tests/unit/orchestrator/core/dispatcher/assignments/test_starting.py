@@ -9,8 +9,7 @@ from agent.network.dns.records import network_records
 from agent.network.view import NetworkView, OverlayView
 from orchestrator.core.dispatcher.assignments.tracker import Mirrors
 from orchestrator.core.store import Create, SetTaskStatus, Update, copy_of, kinds
-from tests.support.managers.dispatcher_worlds import BACK, INGRESS, World, revision, service, task
-from tests.unit.orchestrator.core.dispatcher.assignments.test_tracker import complete
+from tests.support.managers.dispatcher_worlds import BACK, INGRESS, World, complete, revision, service, task
 
 STATUSES = {
     "preparing": types.TaskStatus(state=types.TASK_STATE_PREPARING),

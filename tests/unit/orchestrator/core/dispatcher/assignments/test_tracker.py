@@ -14,10 +14,18 @@ from tests.support import widget
 from tests.support.effort import at_most_lines
 from tests.support.managers.dispatcher_worlds import (
     BACK,
+    ENDPOINT,
     FRONT,
     INGRESS,
+    NETWORK,
+    OTHER,
+    PEER,
+    REVISION,
+    SERVICE,
+    TASK,
     ReferenceMirror,
     World,
+    complete,
     network,
     node,
     revision,
@@ -25,27 +33,9 @@ from tests.support.managers.dispatcher_worlds import (
     task,
 )
 
-TASK, REVISION, NETWORK = (
-    dispatcher.ASSIGNED_KIND_TASK,
-    dispatcher.ASSIGNED_KIND_REVISION,
-    dispatcher.ASSIGNED_KIND_NETWORK,
-)
-ENDPOINT, SERVICE, PEER, OTHER = (
-    dispatcher.ASSIGNED_KIND_ENDPOINT,
-    dispatcher.ASSIGNED_KIND_SERVICE,
-    dispatcher.ASSIGNED_KIND_PEER,
-    dispatcher.ASSIGNED_KIND_OTHER,
-)
-
 
 def wheel(id_: str) -> Any:
     return widget.Widget(id=id_, spec=widget.WidgetSpec(name=id_, colour="red"))
-
-
-def complete(mirrors: Mirrors, node_id: str) -> ReferenceMirror:
-    mirror = ReferenceMirror()
-    mirror.take(wire.messages(mirrors.complete(node_id), epoch=1, index=mirrors.index, complete=True))
-    return mirror
 
 
 async def test_a_node_holds_its_tasks_their_networks_and_all_that_is_on_them() -> None:

@@ -3,34 +3,17 @@
 import asyncio
 import random
 import socket
-from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import MagicMock
 
 import grpc.aio
 import pytest
-from swarm.basics.clock import SystemClock
 from swarm.basics.errors import Unavailable
 from swarm.concurrency import cancellation
 
 from orchestrator.core.dispatcher.relay.client import RelayClient
+from tests.support.managers.dispatchers import hub
 from tests.support.waiting import idle
-
-
-class NoStatuses:
-    """Nothing waits to be relayed."""
-
-    def __bool__(self) -> bool:
-        return False
-
-
-def hub() -> Any:
-    """As much of a dispatcher as a relay without sessions looks at."""
-    return SimpleNamespace(
-        node_id="m1", clock=SystemClock(), period=1.0, sessions=list, catch_up=lambda: 0, statuses=NoStatuses(),
-        mirrors=SimpleNamespace(index=0), session_count=0,
-        election_timeout=lambda: 0.6,
-    )  # fmt: skip
 
 
 @pytest.mark.virtual_time

@@ -20,7 +20,7 @@ from orchestrator.core.dispatcher.liveness import BEAT_MARGIN, FOLLOWER_BEAT, LE
 from orchestrator.core.dispatcher.relay import client, server
 from orchestrator.core.dispatcher.relay.server import SILENT_TICKS
 from orchestrator.core.store import Store
-from tests.unit.orchestrator.core.dispatcher.relay.test_cancelled import hub
+from tests.support.managers.dispatchers import hub
 
 pytestmark = pytest.mark.virtual_time
 

@@ -10,14 +10,14 @@ from swarm.v1.node_pb2 import ResolveImageResponse
 from orchestrator.api.stacks import calls
 from orchestrator.cli.commands.stack import images
 from orchestrator.core.store import Update, copy_of
+from tests.support.cli.followed_images import NEW, digests, following
+from tests.support.cli.releases import COMPOSE, Swarm, swarm
 from tests.support.managers.api import DIGEST
-from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, Swarm
-from tests.unit.orchestrator.features.delivery.sources import test_images
-from tests.unit.orchestrator.features.delivery.sources.test_images import NEW, digests
+
+__all__ = ["following", "swarm"]
 
 DATABASE = "volumes: ['/srv/db:/db'], labels: {swarm.database: 'true'}"
 pytestmark = pytest.mark.slow
-swarm, following = test_images.swarm, test_images.following
 
 
 def test_an_index_is_new_only_if_an_architecture_of_the_nodes_changed(swarm: Swarm) -> None:

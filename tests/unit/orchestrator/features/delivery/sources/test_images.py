@@ -1,63 +1,23 @@
 """A stack follows its images: the command line, the real API and controllers, and a registry that the test sets."""
 
-import asyncio
-from collections.abc import Iterator
-
 import pytest
 from swarm.basics.errors import DeadlineExceeded, Unavailable
-from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rules.feature_levels import RESTORED_LABEL
-from swarm.v1 import types_pb2 as types
 from swarm.v1.stacks_pb2 import RELEASE_STATE_WAITING
 
-from orchestrator.cli.commands.source import managing
 from orchestrator.console.pages.source import source_parts
-from orchestrator.core.store import SetTaskStatus, Update, copy_of, kinds
+from orchestrator.core.store import Update, copy_of, kinds
 from orchestrator.features.delivery.releases import candidates
 from orchestrator.features.delivery.requests.ledger import Ledger
 from orchestrator.features.findings.stacks.sources import source_findings
-from orchestrator.stacks.states import is_finished
+from tests.support.cli.followed_images import BAD, NEW, NEWER, digests, following
+from tests.support.cli.releases import COMPOSE, Swarm, swarm
 from tests.support.managers.api import DIGEST
-from tests.support.supervision import StrictSupervisor
 from tests.support.waiting import eventually
-from tests.unit.orchestrator.cli.commands.stack import test_releases
-from tests.unit.orchestrator.cli.commands.stack.test_releases import COMPOSE, Swarm
+
+__all__ = ["following", "swarm"]
 
 pytestmark = pytest.mark.slow
-swarm = test_releases.swarm
-NEW, NEWER, BAD = (f"sha256:{digit * 64}" for digit in "123")
-
-
-@pytest.fixture(autouse=True)
-def following(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """The node rejects the digest BAD."""
-    reports = swarm._reports
-
-    def rejecting() -> Iterator[SetTaskStatus]:
-        snapshot = swarm.api.snapshot
-        for report in reports():
-            container = snapshot.revisions[snapshot.tasks[report.task_id].revision_id].spec.task.container
-            if container.image_digest == BAD and report.status.state == types.TASK_STATE_RUNNING:
-                report.status.MergeFrom(types.TaskStatus(state=types.TASK_STATE_REJECTED, error="it is bad"))
-            yield report
-
-    async def start() -> asyncio.Task[None]:
-        return asyncio.create_task(swarm.api.service.follow_images(StrictSupervisor()))
-
-    monkeypatch.setattr(swarm, "_reports", rejecting)
-    monkeypatch.setattr(managing, "POLL_PERIOD", 0.01)
-    swarm.deploy(COMPOSE)
-    loop = swarm.served.run(start())
-    yield
-    assert not loop.done()
-    swarm.served.run(cancel_and_wait(loop))
-
-
-def digests(swarm: Swarm) -> list[str]:
-    """Of web and worker, when no release runs."""
-    eventually(lambda: all(map(is_finished, swarm.api.snapshot.releases)))
-    services = sorted(swarm.api.snapshot.services, key=lambda service: service.spec.name)
-    return [service.spec.task.container.image_digest for service in services]
 
 
 def findings(swarm: Swarm) -> list[str]:

@@ -10,10 +10,10 @@ from orchestrator.cli.commands.source.settings import of_url
 from orchestrator.core.store import Update, copy_of, kinds
 from orchestrator.features.delivery.sources.confined.programs import explain_git_error
 from orchestrator.features.delivery.sources.confined.remotes import parse_remote
-from tests.unit.orchestrator.cli.commands.stack import test_releases
-from tests.unit.orchestrator.cli.commands.stack.test_releases import Swarm
+from tests.support.cli.releases import Swarm, swarm
 
-swarm = test_releases.swarm
+__all__ = ["swarm"]
+
 URL = "https://git.test/acme/shop.git"
 OPTIONS = "--branch=live --path=app --compose-file=a.yaml --profile=p --env=A=1 --prune --rehearse --interval=5s"
 

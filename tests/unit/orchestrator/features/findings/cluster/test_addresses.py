@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.leader.nodes import NodeIntents, Ready
 from orchestrator.features.findings import all_findings
-from tests.unit.orchestrator.features.findings.test_findings import DAY, NOW, managers, node, swarm, three
+from tests.support.snapshots.findings import DAY, NOW, managers, node, swarm, three
 
 
 def advice(*objects, observed=None) -> dict[str, str]:

@@ -14,9 +14,8 @@ from orchestrator.features import findings
 from orchestrator.features.findings.cluster import nodes
 from orchestrator.features.findings.storage import volumes
 from orchestrator.features.findings.teams import member_of
-from tests.simulation.control_plane.test_faults import raising
-from tests.unit.orchestrator.features.findings.test_findings import NOW, kinds, managers, node, service, swarm, three
-from tests.unit.orchestrator.features.findings.test_teams import TEAMS
+from tests.support.simulations.control_plane.actions import raising
+from tests.support.snapshots.findings import NOW, TEAMS, kinds, managers, node, service, swarm, three
 
 OTHERS = {"note db stopped", "note w1 drained"}
 

@@ -15,7 +15,7 @@ from orchestrator.core.store import Store
 from orchestrator.features.findings import Observed, all_findings
 from orchestrator.features.findings.observer import Observer
 from tests.support.clock import ManualClock
-from tests.unit.orchestrator.features.findings.test_findings import NOW, kinds, managers, service, swarm, task, three
+from tests.support.snapshots.findings import NOW, kinds, managers, service, swarm, task, three
 
 NAMES = ("m1", "m2", "m3")
 ALONE = replace(managers(*NAMES, lost=NAMES[1:]).consensus, leader_id="")

@@ -5,7 +5,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.features.findings import all_findings
-from tests.unit.orchestrator.features.findings.test_findings import NOW, managers, node, swarm, three
+from tests.support.snapshots.findings import NOW, managers, node, swarm, three
 
 
 def down(name: str, level: int) -> types.Node:

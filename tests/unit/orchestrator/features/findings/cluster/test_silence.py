@@ -11,7 +11,7 @@ from orchestrator.core.consensus import Leadership
 from orchestrator.core.store.history import EventHistory
 from orchestrator.features.findings import observer
 from tests.support.clock import ManualClock
-from tests.unit.orchestrator.features.findings.test_findings import NOW, managers, node, swarm, three
+from tests.support.snapshots.findings import NOW, managers, node, swarm, three
 
 pytestmark = pytest.mark.virtual_time
 

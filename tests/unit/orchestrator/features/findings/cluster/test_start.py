@@ -11,7 +11,7 @@ from orchestrator.core.store.history import EventHistory
 from orchestrator.features.findings.observer import FIRST_REPORTS, Observer
 from orchestrator.features.findings.teams import member_of, visible_findings
 from tests.support.clock import ManualClock
-from tests.unit.orchestrator.features.findings.test_findings import NOW, kinds, managers, service, swarm, task, three
+from tests.support.snapshots.findings import NOW, kinds, managers, service, swarm, task, three
 
 
 @pytest.mark.virtual_time

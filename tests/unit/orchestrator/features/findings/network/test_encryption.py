@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.api.nodes import system as service
 from orchestrator.features.findings.network.encryption import STEP_TIMEOUT, encryption_findings, mesh_progress
 from orchestrator.features.findings.network.paths import path_findings, reported_paths
-from tests.unit.orchestrator.features.findings.test_findings import NOW, kinds, node, swarm
+from tests.support.snapshots.findings import NOW, kinds, node, swarm
 
 STEADY = 4
 

@@ -12,7 +12,7 @@ from orchestrator.api.nodes.paths import closed_paths
 from orchestrator.core.queries.tunnels import SETTLED
 from orchestrator.features.findings import all_findings
 from orchestrator.features.findings.network.paths import path_findings
-from tests.unit.orchestrator.features.findings.test_findings import NOW, managers, node, service, swarm, task
+from tests.support.snapshots.findings import NOW, managers, node, service, swarm, task
 
 
 def nodes() -> list[types.Node]:

@@ -5,7 +5,6 @@ from collections.abc import Mapping
 from unittest.mock import Mock
 
 import pytest
-from swarm.basics.clock import timestamp
 from swarm.concurrency.cancellation import cancel_and_wait
 from swarm.rules.traffic import WINDOW
 from swarm.v1 import types_pb2 as types
@@ -16,22 +15,9 @@ from orchestrator.core.consensus import Leadership
 from orchestrator.core.store import Snapshot, Store
 from orchestrator.features.findings.finding import Failing
 from orchestrator.features.findings.observer import Observer
-from orchestrator.features.findings.routes.traffic import failing_services, traffic_findings
+from orchestrator.features.findings.routes.traffic import traffic_findings
 from tests.support.clock import ManualClock
-from tests.unit.orchestrator.features.findings.test_findings import NOW, service, swarm, task
-
-
-def running(revision: str = "r", since: float = 3600) -> Snapshot:
-    routed, serving = service(), task("t", types.TASK_STATE_RUNNING)
-    routed.spec.routes.add(domain="db.test")
-    serving.revision_id = revision
-    serving.status.at.CopyFrom(timestamp(NOW - since))
-    return swarm(routed, serving, types.Cluster(id="c"))
-
-
-def judged(snapshot: Snapshot, traffic: Traffic, before: dict[str, Failing], now: float) -> dict[str, Failing]:
-    """Nothing has failed in the last seconds, so only the rule for most requests applies."""
-    return failing_services(snapshot, traffic, Traffic(), before, now)
+from tests.support.snapshots.findings import NOW, judged, running, swarm, task
 
 
 def is_reported(failing: Mapping[str, Failing]) -> bool:

@@ -2,7 +2,7 @@
 
 from orchestrator.features.findings.stacks.unfinished import unfinished_findings
 from orchestrator.stacks.handover import interim
-from tests.unit.orchestrator.api.volumes.test_moves import service, world
+from tests.support.snapshots.volumes import service, world
 
 
 def test_a_service_that_a_deploy_left_without_tasks_is_a_problem() -> None:

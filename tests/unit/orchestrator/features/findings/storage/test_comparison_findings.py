@@ -8,7 +8,7 @@ from orchestrator.core.store import Create, Snapshot
 from orchestrator.core.volumes.homes import set_primary
 from orchestrator.features.findings.storage.comparisons import comparison_findings
 from orchestrator.features.findings.storage.volumes import volume_findings
-from tests.unit.orchestrator.features.findings.storage.test_volume_findings import NOW, node, volume
+from tests.support.snapshots.volume_findings import NOW, node, volume
 
 DAY = 86400
 KEPT = "rows.before-2023-11-14T000000"

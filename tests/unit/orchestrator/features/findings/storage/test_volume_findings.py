@@ -1,39 +1,16 @@
 """What `status` says about volumes with copies."""
 
-from swarm.basics.clock import duration, timestamp
+from swarm.basics.clock import timestamp
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.store import Create, Snapshot
 from orchestrator.features.findings.storage.backups import backup_findings
 from orchestrator.features.findings.storage.volumes import volume_findings
-
-NOW = 1_700_000_000.0
+from tests.support.snapshots.volume_findings import NOW, node, volume
 
 AGE = "dates from 2023-11-14 22:11 UTC, and was never compared with the whole volume"
 LOST = f"is on w1, which is down; its copy on w2 {AGE}"
-
-
-def node(name: str, *, down: bool = False, copied: float = 0.0, problem: str = "") -> types.Node:
-    made = types.Node(id=name, spec=types.NodeSpec(name=name))
-    made.status.state = types.NODE_STATE_DOWN if down else types.NODE_STATE_READY
-    made.status.since.CopyFrom(timestamp(NOW - 60))
-    if copied:
-        made.description.volumes.add(name="rows", generation=1, contents_at=timestamp(NOW - copied))
-    if problem:
-        made.description.volumes.add(name="rows", generation=1, problem=problem)
-    return made
-
-
-def volume(*, failover: bool = False, next_node: str = "") -> types.Volume:
-    made = types.Volume(id="v", spec=types.VolumeSpec(name="rows"))
-    made.spec.copies.count = 1
-    if failover:
-        made.spec.copies.failover.CopyFrom(duration(60))
-    made.home.node_id, made.home.generation, made.home.next_node_id = "w1", 1, next_node
-    made.home.since.CopyFrom(timestamp(NOW - 3600))
-    made.copies.add(node_id="w2")
-    return made
 
 
 def found(*objects: types.Node | types.Volume) -> list[Finding]:

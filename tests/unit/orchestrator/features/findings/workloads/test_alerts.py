@@ -19,7 +19,7 @@ from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.expression_watch import ExpressionWatch
 from orchestrator.prometheus.metrics import manager_page
 from tests.support.managers.dispatcher_worlds import World, service
-from tests.unit.orchestrator.prometheus.test_metrics import cluster
+from tests.support.monitoring.clusters import cluster
 
 
 def alerting(stack: str) -> types.Service:

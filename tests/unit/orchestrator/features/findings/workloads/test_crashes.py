@@ -8,7 +8,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.pace import HandoverLimiter
 from orchestrator.core.controllers.service_view import NodeCondition, Slot
 from orchestrator.core.services.crashes import crash_loop, crash_loop_began_at
-from tests.unit.orchestrator.features.findings.test_findings import NOW, service, task
+from tests.support.snapshots.findings import NOW, service, task
 
 
 def slot(lived: float, codes: tuple[int, int], *, out_of_memory: bool = False, ago: float = 5) -> list[types.Task]:

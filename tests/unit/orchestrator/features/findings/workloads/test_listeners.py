@@ -10,7 +10,7 @@ from agent.tasks.closed_ports import GRACE_PERIOD, ClosedPorts
 from orchestrator.core.dispatcher.assignments.endpoints import service_endpoints_of
 from orchestrator.features.findings.workloads.listeners import listener_findings
 from tests.support.clock import ManualClock
-from tests.unit.orchestrator.features.findings.test_findings import NOW, node, service, swarm, task
+from tests.support.snapshots.findings import NOW, node, service, swarm, task
 
 INGRESS = types.Network(id="ingress", spec=types.NetworkSpec(name="ingress", ingress=True))
 

@@ -1,0 +1,1 @@
+"""The dashboard without a browser or a lab."""

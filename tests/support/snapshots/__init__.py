@@ -1,0 +1,1 @@
+"""Builds stored objects and snapshots, for the tests of pure decisions."""

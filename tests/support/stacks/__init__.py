@@ -1,0 +1,1 @@
+"""Compose files, Kubernetes manifests and repositories, and the plans that deploy them."""
