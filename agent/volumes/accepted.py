@@ -30,7 +30,7 @@ class AcceptedOptions:
         self._unstored: dict[str, set[str]] = {}  # by volume; a full disk must not keep a service from starting
 
     def add(self, wanted: VolumeSpec, existing: VolumeSpec) -> None:
-        """Records that a mount with the options of `wanted` may use the volume `existing`."""
+        """Records that a mount that asks for the driver options of `wanted` may use the volume `existing` as it is."""
         if self.has(wanted, existing):
             return
         digests = {*self._read_digests(wanted.name), _digest_of_options(wanted, existing)}
@@ -41,7 +41,7 @@ class AcceptedOptions:
             self._unstored[wanted.name] = digests
 
     def has(self, wanted: VolumeSpec, existing: VolumeSpec) -> bool:
-        """Whether a mount with the options of `wanted` may use the volume `existing`."""
+        """Whether a mount that asks for the driver options of `wanted` may use the volume `existing` as it is."""
         return _digest_of_options(wanted, existing) in self._read_digests(wanted.name)
 
     def forget(self, name: str) -> None:
@@ -57,9 +57,9 @@ class AcceptedOptions:
 
 
 def _digest_of_options(wanted: VolumeSpec, existing: VolumeSpec) -> str:
-    """The digest of the plugin and options of both the mount and the existing volume.
+    """A digest of the plugin and the driver options, both those that the mount asks for and those that the volume has.
 
-    It covers the volume too, because a release of feature level 10 keeps the file of digests if it creates the volume
-    again."""
+    The volume's own options are included because an older release (feature level 10) keeps the file of digests when it
+    removes the volume and creates it with other options."""
     both = [(plugin_of(spec), sorted(spec.options.items())) for spec in (wanted, existing)]
     return hashlib.sha256(json.dumps(both).encode()).hexdigest()

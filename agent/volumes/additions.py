@@ -1,5 +1,5 @@
-"""Finds out whether a task has only added files to a volume. An earlier version of its program can then still read the
-others.
+"""Finds out whether a task has only added files to a volume, and changed none. After a rollback, the earlier version of
+its program then finds its own files as it left them.
 
 Changes to logs, lock files and the like are ignored. A new journal file is treated as a change of existing data. A
 store such as SQLite keeps its changes there for a while, and leaves its other files as they are.

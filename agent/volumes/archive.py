@@ -22,7 +22,7 @@ _KEEP = ("--numeric-owner", "--acls", "--xattrs", "--xattrs-include=*")
 
 
 async def pack(directory: Path) -> AsyncGenerator[bytes]:
-    """The archive of a directory's content. Raises InternalError if a file cannot be read."""
+    """Yields a tar archive of the directory's files in chunks. Raises InternalError if a file cannot be read."""
     async with _run_tar("--create", "--sparse", *_KEEP, "--directory", str(directory), ".") as tar:
         assert tar.process.stdout is not None
         while chunk := await tar.process.stdout.read(CHUNK_BYTES):

@@ -5,14 +5,15 @@ STATE/volumes/.copies/NAME has these directories, each with the files in `conten
 * `complete` is the newest complete copy.
 * `incoming` is the next one. Files that did not change are hard links to those in `complete`. When it is complete, the two
   exchange their names in one step. An interruption leaves one complete copy, and the next pass uses what has arrived.
-  A new process has rsync verify that (`unfinished`): after a power cut, a file can have its size and time but only zeros.
+  After a restart, rsync verifies those files (`unfinished`), because a power cut can leave a file with only zeros.
 * `earlier/*` are some copies that were replaced (`retention` decides which). They share unchanged files in the same way.
 
 Beside them, `versions` is the list of files that came with the last pass, and `spares` has older versions of large files.
 `comparison` records how far the primary node has compared the copy with the volume.
 
-The copies of a set wait in `incoming` until all have arrived. STATE/volumes/.copies-completing names their round while they are
-exchanged, so that a node that loses power can exchange the rest.
+A *pass* is one run of rsync, and the passes of a *round* together make one new copy. The volumes of a *copy set* are
+copied at one instant, so their new copies wait in `incoming` until all have arrived. STATE/volumes/.copies-completing
+names their round while they are exchanged, so that a node that loses power can exchange the rest.
 """
 
 import asyncio
@@ -57,10 +58,9 @@ About = CopyTransfer.Start  # the metadata of a volume's contents or of a copy
 
 
 class CopyStore:
-    """This node's copies of volumes whose primary node is another one.
+    """This node's copies of volumes that are in use on other nodes.
 
-    A *pass* is one run of rsync that updates the incoming copy. "The caller holds the volume" means that the caller is
-    inside `locked`."""
+    A *pass* is one run of rsync that updates the incoming copy."""
 
     def __init__(self, volumes: Path) -> None:
         self._directory = volumes / ".copies"
@@ -148,11 +148,11 @@ class CopyStore:
     async def locked(
         self, volume: str, *, interrupt_after: float = 2 * LOCK_TIMEOUT, is_pass: bool = False
     ) -> AsyncIterator[None]:
-        """Locks the copies of the volume while the block runs. Raises Unavailable if that takes longer than
+        """Locks the copies of the volume while the block runs. Raises Unavailable if it cannot get the lock within
         LOCK_TIMEOUT.
 
-        An rsync pass takes the lock with `is_pass`, and may wait long for a sender that is dead. So if a pass has the
-        lock, this call cancels that pass after `interrupt_after` seconds, unless the call has timed out by then."""
+        A transfer from another node takes the lock with `is_pass`, and may keep it for long if that node is dead. So a
+        caller that has waited `interrupt_after` seconds cancels such a transfer. By default, the caller times out first."""
         lock = self._locks.setdefault(volume, asyncio.Lock())
         interrupting = asyncio.get_running_loop().call_later(interrupt_after, self._cancel_pass, volume)
         try:
@@ -235,7 +235,7 @@ class CopyStore:
     async def drop_spares(self, volume: str) -> None:
         """Removes the volume's spare files, so that later rounds build only on the complete copy.
 
-        The caller holds the volume. Raises Unavailable."""
+        The caller is inside `locked`. Raises Unavailable."""
         if volume in self._waiting:
             raise Unavailable(f"a new copy of the volume {volume} waits for the rest of its set")
         await remove_tree(self._directory / volume / _SPARES)
@@ -252,7 +252,7 @@ class CopyStore:
         raise ResourceExhausted(f"the disk of {place} is full")
 
     async def drop_incoming(self, volume: str) -> None:
-        """Frees the space of a copy that cannot be completed. The caller holds the volume."""
+        """Removes an incoming copy that cannot be completed, to free its space. The caller is inside `locked`."""
         self._moments.pop(volume, None)
         await _remove_copy(self._directory / volume / "incoming")
 
@@ -339,7 +339,8 @@ class CopyStore:
                 await self._clean_up_replaced_copy(start, size)
 
     async def finish_interrupted_set(self) -> None:
-        """Finishes a `complete_together` that a power cut has interrupted.
+        """Makes the remaining new copies of a copy set the complete ones, if a power cut has interrupted
+        `complete_together`.
 
         Call this before the copies are reported, used or changed."""
         try:
@@ -385,7 +386,7 @@ class CopyStore:
             durable.sync(place)
 
     async def _clean_up_replaced_copy(self, new: About, size: int) -> None:
-        """Keeps or removes the copy that `new` has replaced."""
+        """Retains the copy that `new` has replaced, or removes it if `retention` does not need it."""
         replaced = self._directory / new.volume / "incoming"
         try:
             await self._keep_as_earlier_copy(new, replaced, size)
@@ -395,7 +396,8 @@ class CopyStore:
         await self._prune_if_low_on_space(new.volume)
 
     async def _keep_as_earlier_copy(self, new: About, replaced: Path, new_size: int) -> None:
-        """Adds a copy to the earlier ones, and removes those that are no longer needed. Raises OSError."""
+        """Retains the `replaced` copy as an earlier copy, and removes the earlier copies that have expired. Raises
+        OSError."""
         about, now = read_about(replaced / _ABOUT), seconds_of(new.contents_at)
         if about is None or not exists(replaced / _CONTENT):
             return
@@ -455,8 +457,9 @@ class CopyStore:
 
 
 def _free_bytes(place: Path, reserves: int) -> float:
-    """The free bytes of the disk of `place`, minus `reserves` times its reserved space. 0 if it is short of bytes or
-    inodes."""
+    """How many bytes the disk of `place` can take before less than `reserves` times its reserved space is free.
+
+    The reserved space is what swarmd leaves free for containers. Returns 0 if the disk is short of bytes or inodes."""
     disk = os.statvfs(place)
     if disk.f_favail < reserves * min(disk.f_files * RESERVE, MAX_RESERVED_INODES):
         return 0
@@ -464,7 +467,7 @@ def _free_bytes(place: Path, reserves: int) -> float:
 
 
 async def _size_of_copy(copy: Path) -> int:
-    """The size of a finished copy in bytes. Each name adds 4 KiB, so that empty files have a size too.
+    """The size of a finished copy in bytes. Each file and directory adds 4 KiB, so that empty files have a size too.
 
     Raises OSError or SwarmError."""
     with suppress(FileNotFoundError, ValueError):

@@ -1,8 +1,9 @@
 """Removes the anonymous volumes that are no longer needed.
 
 The managers list two kinds on the node's object. A *discarded* volume is removed as soon as no container uses it. A
-volume that is *set aside* stays for `SET_ASIDE_FOR` seconds, unless its disk is low on space. Then the oldest go first,
-but those that a slot's next task would have waited for go last.
+volume that is *set aside* has data that no task continues with, and is retained for `SET_ASIDE_FOR` seconds in case of a
+rollback. If its disk is low on space, the oldest are removed earlier. Volumes for whose node a slot's next task would
+have waited are removed last.
 """
 
 import asyncio
@@ -28,6 +29,8 @@ LOW_SPACE_RESERVES = 2  # a disk runs short if it has less than so many times it
 
 
 class Discarder:
+    """Removes the anonymous volumes that the managers have discarded, or whose retention period has ended."""
+
     def __init__(self, store: VolumeStore, clock: Clock) -> None:
         self._store, self._clock = store, clock
         self._discarded: set[str] = set()
@@ -35,7 +38,7 @@ class Discarder:
         self._changed = Pulse()
 
     def use(self, node: Node) -> None:
-        """Takes the lists of discarded and set-aside volumes from the node's object, and wakes the loop if they have
+        """Reads from the node's object which anonymous volumes to remove or to retain, and wakes the loop if that has
         changed."""
         wanted = set(node.discarded), list(node.set_aside)
         if wanted != (self._discarded, self._set_aside):

@@ -41,8 +41,10 @@ class ExpectedVolumes:
         return sorted({path.name for path in self._directory.glob("*")}.difference(present))
 
     def check_not_lost(self, name: str, node_id: str) -> None:
-        """Raises FailedPrecondition if a volume that is about to be created should be on the node already. `node_id`
-        is empty outside of a swarm."""
+        """Raises FailedPrecondition if tasks have used a volume of this name here, so that creating it empty would hide a
+        loss.
+
+        `node_id` is empty outside of a swarm."""
         if name in self:
             command = f"swarmctl volume rm --node {node_id}" if node_id else "docker volume rm"
             raise FailedPrecondition(

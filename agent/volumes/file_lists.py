@@ -1,9 +1,9 @@
-"""Works with the lists of a volume's files (`listing`), on both ends of a copy.
+"""Makes, sends and compares the lists of a volume's files (`listing`), on the sending and the receiving node.
 
 rsync misses files that changed while their size and time stayed the same. That happens with mapped files, two writes within
-one tick of the clock, and tools that give all files one time (npm, Nix). So each pass begins with a list, and the receiver
-compares it with the last one. If a file has a new version but the same time, the receiver shifts the time of its own file by
-one nanosecond. Then rsync compares the contents.
+one tick of the clock, and tools that give all files one time (npm, Nix). So before each run of rsync, the sender
+sends a list with each file's inode and ctime, and the receiver compares it with the last one. If those have changed but
+the mtime has not, the receiver shifts the mtime of its own file by one nanosecond. Then rsync compares the contents.
 
 The lists are files, because a volume can have millions of entries.
 """
@@ -43,8 +43,7 @@ comm -z -3 "$3.wanted" "$3.found" > "$3"
 
 
 async def write_list(source: Path, settled: Settled, listing: IO[bytes]) -> None:
-    """Writes the list of all files below `source` to the file `listing`, and replaces what that had. Raises
-    SwarmError."""
+    """Overwrites the file `listing` with the list of all files below `source`. Raises SwarmError."""
     words = *_LISTING, "list", str(source), str(listing.fileno()), repr(settled.before), *map(str, settled.but)
     done = await run(words, timeout=TIMEOUT, check=False, pass_fds=[listing.fileno()])
     if done.exit_code != 0:

@@ -1,9 +1,11 @@
 """Records the version of each volume of this node, in the file `.NAME.about` beside the volume.
 
-A version says which writes the files have (`swarm.rules.volume_versions`). It consists of branches, each with a
-position that rises with writes. A new version is on the disk before the writes that it stands for. A volume that never
-had a primary node is never copied, so its version does not advance. All methods read or write files; those that write
-raise OSError.
+A *version* says which writes the files have (`swarm.rules.volume_versions`), so that a volume can be compared with its
+copies and backups. It consists of *branches*, each with a position that rises with writes. Its *term* names the decision,
+such as a move or a promotion, that put the files into use.
+
+A new version is on the disk before the writes that it stands for. A volume that the managers never gave a primary node is
+never copied, so its version does not advance. All methods read or write files; those that write raise OSError.
 """
 
 import secrets
@@ -43,9 +45,8 @@ class VersionHistory:
         return read_about(self._file(name))
 
     def all(self) -> Sequence[About]:
-        """The metadata of all volumes, sorted by volume. Some volumes may be gone.
-
-        It comes from memory, so never modify it."""
+        """The cached metadata of all volumes, sorted by volume. It may include removed volumes. The caller must not
+        modify it."""
         return [about for file, about in self._stored.all().items() if file.startswith(".")]
 
     def reload(self) -> None:
@@ -56,8 +57,8 @@ class VersionHistory:
     def version_report(self, name: str, about: About, *, in_use: bool) -> Contents:
         """Builds the report of a volume's version for the managers.
 
-        Reports are rare, and a volume in use must never seem older than its copies. So its position is reported as
-        `OPEN`, which is ahead of all others."""
+        The version of a volume in use advances between two reports, and its copies follow. It must never seem older than
+        they are, so its position is reported as `OPEN`, which is ahead of all others."""
         report = volume_versions.summary(name, about)
         report.compared = about.compared
         branch, _ = self._tips.get(name, (0, 0))  # not its position, which another thread may be raising
@@ -121,19 +122,20 @@ class VersionHistory:
             self._advance_version(name, about)
 
     def supersede(self, name: str, terms: Sequence[Term]) -> None:
-        """Records that this volume, which has no primary node, replaces all contents whose versions have one of these
-        `terms`.
+        """Records that this volume replaces all other files of the same volume whose versions have one of these `terms`.
 
-        A term names the decision, such as a move or a promotion, that put those contents into use."""
+        A term names the decision, such as a move or a promotion, that put those files into use. Call this only for a
+        volume that has no primary node."""
         with self.edit_metadata(name) as about:
             if not all(volume_versions.supersedes(about.version, term) for term in terms):
                 own = Term(series=self._new_id(), number=1)
                 about.version.CopyFrom(volume_versions.in_term(about.version, own, terms))
 
     def mark_as_compared(self, name: str, version: ContentsVersion) -> None:
-        """Records that a comparison has found this volume's files intact in the contents that replaced it.
+        """Records that this node's old files of the volume were compared byte by byte with the files now in use, and
+        match.
 
-        It does nothing if the volume no longer has this `version`. The next write clears the mark."""
+        It does nothing if the old files no longer have this `version`. The next write clears the mark."""
         with self.edit_metadata(name) as about:
             if about.version.branches and about.version.branches == version.branches:
                 about.compared = True

@@ -53,9 +53,9 @@ class VolumeInventory(VolumeUses):
         return plugin_of(self._spec(name))
 
     def bound_path(self, spec: types.VolumeSpec) -> str:
-        """The host directory that a mount with this spec would bind. Empty if there is none.
+        """The host directory that the volume's driver options bind-mount (`o=bind`). Empty if they mount none.
 
-        A spec without options gets those of the existing volume."""
+        If `spec` has no options, those of the existing volume apply."""
         return bound_path(spec if spec.options else self._spec(spec.name))
 
     def labels(self, name: str) -> dict[str, str]:
@@ -108,10 +108,10 @@ class VolumeInventory(VolumeUses):
         return False
 
     def volumes_with_differing_files(self, name: str) -> list[str]:
-        """The names of the volumes `NAME.before-TIME` that keep files in which this node's copy differed from the
-        volume.
+        """The names of the volumes `NAME.before-TIME` that hold files which were saved before a damaged copy was
+        repaired.
 
-        A comparison saves those files before it repairs the copy. Reads files."""
+        A checksum comparison found that these files differed between the volume `name` and this node's copy. Reads files."""
         earlier = (each for each in self._names() if each.rpartition(".")[0] == name)
         return [each for each in earlier if DIFFERING_LABEL in self._spec(each).labels]
 
@@ -217,6 +217,6 @@ def is_named(name: str) -> bool:
 
 
 def is_empty(directory: Path) -> bool:
-    """Reads at most one entry. Raises OSError."""
+    """Whether the directory has no entries. Raises OSError."""
     with os.scandir(directory) as entries:
         return next(entries, None) is None

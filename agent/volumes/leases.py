@@ -1,4 +1,5 @@
-"""This node's leases of volumes that can fail over, and of tasks (`swarm.specs.scheduling.leases` has the rules).
+"""Holds this node's leases: the managers' permissions, for a limited time, to use a volume that can fail over, or to run
+a task that must never run twice. `swarm.specs.scheduling.leases` has the rules.
 
 Each heartbeat requests them. A separate process (`guard`) gets a list of the containers that need a lease, and kills
 them when it expires. If the guard cannot start, this process does its work. No container may start without its leases.
@@ -125,7 +126,8 @@ class Leases:
         return any(self._until.get(id_, 0.0) > self._now() for id_ in self._needed_lease_ids() - granted)
 
     def has_lease(self, volume_id: str) -> bool:
-        """Whether this node has got a lease for the volume. Its containers are then killed when that lease expires."""
+        """Whether this node has got a lease for the volume, even one that has expired since. The volume's containers are
+        killed when it expires."""
         return volume_id in self._until
 
     async def admit(self, name: str) -> None:
@@ -147,7 +149,7 @@ class Leases:
     async def admit_task(self, task_id: str) -> None:
         """Waits until the task has its lease. Raises NoLease after a timeout.
 
-        Call this before the container of a task starts that needs a lease."""
+        If a task needs a lease, call this before its container starts."""
         await self._wait_for_lease(task_id, "run the task, which could be running elsewhere")
 
     async def _wait_for_lease(self, id_: str, purpose: str) -> None:
@@ -169,12 +171,14 @@ class Leases:
                 await sleep_about(CLEANUP_INTERVAL)
 
     async def _stand_in_for_guard(self) -> None:
+        """Kills the containers with expired leases from this process, whenever the guard process could not be started."""
         while True:
             await self._guard_failed.wait()
             await guard.guard(self._run)
             self._guard_failed.clear()
 
     async def refresh_guard(self) -> None:
+        """If any container has a lease, updates the list of the guard process and restarts that process if it has died."""
         if guard.read(self._run):
             await self._update_guard()
 

@@ -109,6 +109,7 @@ def is_inside(path: bytes) -> bool:
 
 
 def version(status: os.stat_result) -> bytes:
+    """A text that changes with each change of the file: its inode and its ctime."""
     return b"%d:%d.%09d0" % (status.st_ino, *divmod(status.st_ctime_ns, 10**9))
 
 

@@ -123,15 +123,16 @@ async def _address_of(host: str) -> str:
 
 
 def is_mounted(path: Path, *, whole: bool = False) -> bool:
-    """Whether the path is a mount point.
+    """Whether the path is a mount point. It reads only the mount table, because looking into a mount may hang.
 
-    It does not look into the mount, which may hang. With `whole`, it must show the root of a filesystem."""
+    With `whole`, a bind mount of a subdirectory gives False: the root of a file system must be mounted there."""
     directory = path.parent.resolve()
     return directory / path.name in mount_points(directory, whole=whole)
 
 
 async def is_dead(path: Path) -> bool:
-    """Whether the process behind a FUSE mount has exited. A mount that only hangs may recover."""
+    """Whether the process behind the FUSE mount at `path` has exited. False if the mount only hangs, because it may
+    recover."""
     with suppress(DeadlineExceeded):
         done = await run(["stat", "--file-system", path], timeout=CHECK_TIMEOUT, check=False, env={"LC_ALL": "C"})
         return os.strerror(errno.ENOTCONN) in done.complaint

@@ -3,8 +3,8 @@
 * The newest copy that is at least an hour old stays. If none is that old, the oldest stays. So whenever files are
   deleted, a copy from before stays for an hour.
 * A younger copy stays too, and later replaces that old one. So the old one is rarely more than two hours old.
-* If a volume shrinks a lot, the copy from just before stays for an hour too. It has the latest writes before an `rm
-  -rf`.
+* If a volume shrinks a lot, the copy from just before stays for an hour too. It has the latest writes before an
+  `rm -rf`.
 
 Each copy takes the space of the files that changed since, so there are only a few.
 """
@@ -19,6 +19,8 @@ MAX_BEFORE_SHRINKING = 3  # the largest ones stay
 
 @dataclass(frozen=True, order=True)
 class EarlierCopy:
+    """A copy of a volume that a newer copy has replaced."""
+
     number: int  # rises with each copy
     contents_at: float  # seconds since the epoch
     size: int = 0  # bytes, if the next copy was much smaller

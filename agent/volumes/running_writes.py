@@ -27,10 +27,11 @@ type _OpenFile = tuple[Path, int, float]
 
 
 def await_writes(directory: Path, began_before: float, direct_since: float) -> frozenset[int]:
-    """Waits for the writes to the file system of `directory`, in the files whose ctime is less than `began_before`.
+    """Waits until the running writes to the file system of `directory` have completed, if they began before
+    `began_before`.
 
-    Returns the inodes that may still be written: those that are open with O_DIRECT, and have changed after `direct_since`.
-    Blocks, and raises OSError."""
+    A write with O_DIRECT cannot be awaited. So it returns the inodes that are open with O_DIRECT and have changed after
+    `direct_since`. Blocks, and raises OSError."""
     direct = set()
     for link, inode, ctime in _SCANS.open_files(directory.stat().st_dev):
         with suppress(*_OUT_OF_REACH):
@@ -52,7 +53,7 @@ class _OpenFileScanner:
         self._next: dict[int, list[_OpenFile]] = {}  # what the next scan finds, by device
 
     def open_files(self, device: int) -> list[_OpenFile]:
-        """The result of a scan that begins after this call."""
+        """The files on the device that any process has open for writing, from a scan that begins after this call."""
         found = self._next
         with self._lock:
             if found is self._next:

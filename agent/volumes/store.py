@@ -54,7 +54,11 @@ from agent.volumes.subpaths import empty_subpath, fill_subpath, release_subpaths
 RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
 SHARED_PREFIX = "shared-"  # of the last part in the name of an anonymous volume that sidecars mount too
 SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
-_NOT_INHERITED = (FRESH_LABEL, "com.docker.compose.", "com.docker.volume.")  # a snapshot must not pass for its volume
+_NOT_INHERITED = (
+    FRESH_LABEL,
+    "com.docker.compose.",
+    "com.docker.volume.",
+)  # by `NAME.before-TIME`, which must not pass for NAME
 
 
 @dataclass(frozen=True)
@@ -94,7 +98,7 @@ class VolumeStore(VolumeInventory):
         self._provided: set[str] = set()  # the containers that got volumes from this process
         self.skipped_snapshots: dict[str, tuple[str, str]] = {}  # volume → the last one that it did not get, and why
         self.sole_users: dict[str, str] = {}  # volume → a container; the entry goes when another one gets the volume
-        # Old contents that were set aside → the volume that has all their writes. They go if a comparison confirms that.
+        # `NAME.before-TIME` → the volume that has all its writes. The former is removed if their checksums match.
         self.duplicates: dict[str, str] = {}
         self.set_aside: set[str] = set()  # the names in `Node.set_aside`
         self.copies = CopyStore(self._directory)
@@ -185,7 +189,7 @@ class VolumeStore(VolumeInventory):
         SwarmError, OSError."""
         name = wanted.name
 
-        def fill() -> bool:
+        def fill_from_image() -> bool:
             with empty_subpath(self.path(name), subpath) as target:
                 if target is None or exists(self._restored_marker(name)):
                     return False
@@ -205,13 +209,14 @@ class VolumeStore(VolumeInventory):
         if may_hang and not await in_own_thread(partial(is_empty, self.path(name)), CHECK_TIMEOUT):
             return
         async with self._lock(name):
-            if await self.change_on_disk(fill):
+            if await self.change_on_disk(fill_from_image):
                 await durable.sync_file_system(self.path(name))
 
     def record_if_restored_empty(self, name: str, content: Path) -> None:
-        """Records whether a restore leaves the volume empty.
+        """Records whether the restored directory `content` is empty, so that no container fills the volume from its image
+        again.
 
-        Call this before a restored directory replaces the volume. Raises OSError."""
+        Call this before `content` replaces the volume. Raises OSError."""
         if is_empty(content):
             durable.write_atomically(self._restored_marker(name), b"")
         else:
@@ -234,15 +239,15 @@ class VolumeStore(VolumeInventory):
         return sorted(found, key=lambda each: not each.volume_id)
 
     def is_single_writer(self, name: str, *specs: types.VolumeSpec) -> bool:
-        """Whether the volume allows only one writer, according to its own labels or those in `specs`, the specs of a
-        mount.
+        """Whether the volume allows only one container to write, by its own labels or by those that a mount asks for
+        (`specs`).
 
         If the managers store a spec for the volume, its labels replace those that the volume was created with."""
         declared = self.swarm.declared(name)
         return is_single_writer(*specs, self._spec(name) if declared is None else declared.spec)
 
     def has_provided_volumes_to(self, container_id: str) -> bool:
-        """Whether the container got its volumes from this process."""
+        """Whether the container got its volumes since swarmd last started."""
         return container_id in self._provided
 
     def lost_volumes(self) -> list[str]:
@@ -469,7 +474,7 @@ class VolumeStore(VolumeInventory):
         self._write_spec(spec)
 
     def rename(self, name: str, new: str) -> None:
-        """Gives a volume another name. The caller holds the volume with `lock_unused`. Raises OSError."""
+        """Gives a volume another name. The caller is inside `lock_unused`. Raises OSError."""
         spec = self._spec(name)
         spec.name = new
         self._write_spec(spec)

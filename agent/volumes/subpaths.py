@@ -1,4 +1,4 @@
-"""Directories and files inside volumes, as mounts of containers.
+"""Mounts a *subpath*, a directory or file inside a volume, into a container (`volume-subpath`).
 
 A container that has the whole volume could put a symbolic link in place of such a directory, and another container would then
 get a directory of the host. So this module follows only links that stay inside the volume. It mounts the result at a path

@@ -1,9 +1,9 @@
-"""Takes and restores the snapshots of volumes that make a rollback possible.
+"""Takes and restores the volume snapshots that make a rollback possible.
 
-A node takes them before a service gets another version, or before a stack gets a one-way release. A snapshot is an
-ordinary volume, `NAME.before-TIME`. A restore copies the snapshot and never changes it, so a power cut at any step
-leaves it whole. Its label has a fingerprint of its files. A snapshot to which a user has written no longer matches
-that, and is never pruned.
+A node takes them before a service gets another version, or before a stack gets a one-way release, whose changes to the
+data the earlier release cannot read. A volume snapshot is an ordinary volume, `NAME.before-TIME`. A restore copies it and
+never changes it, so a power cut at any step leaves it whole. Its label has a *fingerprint*, a digest of the names and
+times of its files. If a user has written to it, the fingerprint no longer matches, and it is never pruned.
 """
 
 import hashlib
@@ -24,10 +24,8 @@ from agent.volumes.replication.generations import superseded_name
 from agent.volumes.replication.snapshots import CONTENT
 from agent.volumes.store import VolumeStore
 
-SNAPSHOT, FAILED = (
-    "swarm.before-upgrade",
-    "swarm.failed-upgrade",
-)  # labels; the second marks the files that were set aside
+SNAPSHOT = "swarm.before-upgrade"  # the label of a database's volume snapshot
+FAILED = "swarm.failed-upgrade"  # the label of the files that a rollback has replaced with a volume snapshot
 RELEASE = "swarm.before-release"  # the label of a snapshot before a one-way release; upgrades do not displace it
 APPLICATION = "swarm.before-version"  # the label of an application's snapshot; it displaces none of a database
 KEPT = {SNAPSHOT: 2, FAILED: 1, RELEASE: 2, APPLICATION: 2}  # for each volume
@@ -111,7 +109,9 @@ async def take_application_snapshots(
 
 
 async def keep_release_snapshot(store: VolumeStore, volume: str, name: str, content: Path) -> None:
-    """Makes the captured `content` the volume's snapshot `name`. It replaces an earlier attempt. Raises OSError, SwarmError."""
+    """Turns the directory `content` into `name`, the snapshot of `volume` from before a one-way release.
+
+    It replaces a snapshot of that name from an earlier attempt. Raises OSError, SwarmError."""
     await durable.sync_trees(content)
     if exists(store.path(name)):
         if not await _matches_fingerprint(store, name, RELEASE):
@@ -162,7 +162,7 @@ async def _copy_to_scratch(
 
 
 async def _prune_snapshots(store: VolumeStore, name: str, label: str) -> None:
-    """Removes the volume's oldest snapshots with this label, so that one more stays within the limit in KEPT.
+    """Removes the volume's oldest snapshots with this label, to make room for a new one within the limit in KEPT.
 
     A snapshot stays if it was changed, or if a container uses it."""
     aside = sorted((path.name for path in store.path(name).parent.glob(f"{name}.before-*")), reverse=True)
@@ -173,4 +173,5 @@ async def _prune_snapshots(store: VolumeStore, name: str, label: str) -> None:
 
 
 async def _matches_fingerprint(store: VolumeStore, name: str, label: str) -> bool:
+    """Whether the files of the volume snapshot `name` are unchanged since their digest was stored in its `label`."""
     return store.labels(name).get(label) == await fingerprint(store.path(name))

@@ -53,7 +53,7 @@ class VolumeUses:
         return self._read_list(container_id, _WRITES)
 
     def users(self, name: str) -> list[str]:
-        """The ids of the containers that use the volume. Some may have exited."""
+        """The ids of the containers that mount the volume. Some may have exited."""
         return self.all_users().get(name, [])
 
     def all_users(self) -> dict[str, list[str]]:

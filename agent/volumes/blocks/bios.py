@@ -57,10 +57,11 @@ class Bios:
         return written
 
     def _remove_running_write(self, end: int) -> int | None:
-        """Removes a running write that ends at the sector `end`. Returns its start, or None if the write is unknown.
+        """Marks the running write that ends at the sector `end` as completed. Returns its start, or None if it is
+        unknown.
 
-        If several writes have this end, the shortest is removed. So the longest stays listed until all have
-        completed."""
+        If several writes end there, the event does not say which has completed. The shortest is removed, so that the
+        longest stays listed until all have completed."""
         starts = self._starts.pop(end, [])
         if len(starts) > 1:
             self._starts[end] = starts

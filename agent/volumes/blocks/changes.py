@@ -46,6 +46,8 @@ _refused: dict[tuple[int, int], tuple[float, str]] = {}  # until when, and why
 
 @dataclass(frozen=True)
 class BlockChanges:
+    """The byte ranges of a file that have changed, and those that have data."""
+
     changed: Ranges  # to read after `take_changes`; the last range may end after the file
     data: Ranges  # all but the holes
     size: int
@@ -107,9 +109,9 @@ class ChangedBlocks:
         self._places = {}
 
     def record_disk_writes(self, recent: Ranges | None = None) -> None:
-        """Records which of the disk's recent writes have hit this file.
+        """Records which of the latest writes to the disk have changed blocks of this file.
 
-        `recent` is the union of those writes, if the caller has computed it already."""
+        `recent` has the merged ranges of those writes, if the caller has computed them already."""
         if recent is None or self.noted:
             recent = union(self._disk.recent[self.noted :])
         self.noted = len(self._disk.recent)
@@ -138,7 +140,8 @@ def follow(directory: Path) -> ChangedBlocks | None:
 
 
 def why_not_followed(directory: Path) -> str:
-    """Why the last attempt to trace the disk failed. Empty if it did not. Raises OSError."""
+    """Why the kernel could not trace the writes to the disk of `directory` at the last attempt. Empty if it could. Raises
+    OSError."""
     return _refused.get(_disk_key(directory), (0.0, ""))[1]
 
 
@@ -215,6 +218,7 @@ class _TracedDisk:
             time.sleep(READ_PAUSE)
 
     def _distribute_writes(self) -> None:
+        """Hands the disk's latest writes to the tracker of each file. Ends the trace if no file is tracked any more."""
         with _lock:
             self.read_trace()
             recent = union(self.recent)

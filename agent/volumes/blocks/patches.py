@@ -1,8 +1,8 @@
-"""Collects the changed blocks of a volume's large files, on the volume's primary node.
+"""Collects the changed blocks of a volume's large files, on the node that uses the volume (its primary node).
 
-A file's *baseline* is its state in the last complete round of replication. A *patch* has all blocks that were written
-since then, even those that got their old bytes back. So the patch fits every copy of the file that was read at the
-baseline or later, even one that was read during writes.
+A *round* of replication brings the volume's copies on other nodes up to date. A file's *baseline* is its state in the
+last complete round. A *patch* has all blocks that were written since then, even those that got their old bytes back. So
+the patch fits every copy of the file that was read at the baseline or later, even one that was read during writes.
 
 rsync makes the first copy. From then on, rsync skips the file for each node that has completed the last round. A node
 that has missed a round gets the file from rsync again, and then the same patch.
@@ -38,8 +38,8 @@ class _TrackedFile:
     last: BlockChanges
     settled_ctime: int = 0  # `last` is current while the file has this ctime
     unsent: Ranges = field(default_factory=list)  # changes that rounds have taken, but not delivered
-    is_sent: bool = False  # the last complete round had it
-    busy_for: int = 0  # further rounds
+    is_sent: bool = False  # the last complete round has sent the file
+    busy_for: int = 0  # rounds without a change until rsync handles the file again
 
 
 class Baseline:
@@ -79,13 +79,14 @@ class Baseline:
                     self.files[path] = _TrackedFile(blocks, status, everything)
 
     def recently_patched_files(self) -> list[bytes]:
-        """The recently changed files that patches keep up to date.
+        """The paths of the large files that have changed in the last BUSY_ROUNDS rounds, and that patches keep up to
+        date.
 
         rsync can skip them for a node that has completed the round with the id `self.moment`."""
         return [path for path, file in self.files.items() if file.is_sent and file.busy_for > 0]
 
     def mark_as_sent(self, moment: str) -> None:
-        """Marks all blocks as sent. Call this when a node has completed a round with `Patches`."""
+        """Makes the round with the id `moment` the new baseline. Call this when a node has received all its patches."""
         self.moment = moment
         for file in self.files.values():
             file.unsent, file.is_sent = [], True
@@ -109,8 +110,8 @@ class Patches:
     def add_changed_blocks(
         self, path: bytes, handle: int, status: os.stat_result, check: Callable[[int], None], settled: Settled
     ) -> bool:
-        """Adds the blocks of a file that have changed since the last call. Returns False if the file must be sent in
-        another way.
+        """Adds the blocks that have changed since the last call to the file's patch. Returns False if the file cannot be
+        patched, and must be copied whole.
 
         `check` is called with the size of each message before it is stored. Blocks, and raises OSError."""
         known = self._baseline.files.pop(path, None)  # so an error cannot lose changes
@@ -166,6 +167,7 @@ class Patches:
 
 
 def digest_at(file: int, start: int) -> bytes:
+    """The SHA-256 of up to 1 MiB of the file, from the offset `start` on."""
     ((_, data),) = files.read(file, [(start, start + files.PIECE_BYTES)])
     return hashlib.sha256(data).digest()
 

@@ -32,6 +32,8 @@ MAX_MISSED = 200_000  # ranges; a version that has missed more is not worth thei
 
 @dataclass(eq=False)
 class _SpareFile:
+    """One version of a patched file, which the hard link `link` keeps on the disk."""
+
     link: Path
     inode: int
     passes: int = 0  # since it became the newest version
@@ -45,7 +47,7 @@ class _SpareFile:
 
 
 class Spares:
-    """Older versions of one volume's large files, which are reused as the targets of patches.
+    """Keeps older versions of one volume's large files. Updating one of them is cheaper than copying the file whole.
 
     The methods block, and raise OSError. The caller holds the lock of the volume's copies (`CopyStore.locked`)."""
 
@@ -137,6 +139,7 @@ def _write_patch(
 
 
 def _changes_only_times(patch: FilePatch, file: int) -> bool:
+    """Whether the patch leaves the bytes, holes, owner and mode of the file as they are, and changes at most its times."""
     found = read_attributes(files.path_of(file), status := os.fstat(file))
     found.accessed.CopyFrom(patch.attributes.accessed)
     found.modified.CopyFrom(patch.attributes.modified)

@@ -52,7 +52,7 @@ _REMAP = re.compile(rb"^(?:ext4|xfs)_\w+: dev \d.* ino (\w+)", re.MULTILINE)
 
 
 class Trace:
-    """The writes to a block device or partition. Its methods block, and raise OSError."""
+    """Reads the writes to one block device or partition from the kernel's tracefs. Its methods block, and raise OSError."""
 
     def __init__(self, device: int) -> None:
         place = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve()
@@ -115,8 +115,8 @@ class Trace:
     def read(self) -> Ranges:
         """Returns the byte ranges of all writes that have completed since the last call, unsorted.
 
-        The result may lack the writes that `running` listed after the last call. It may include writes that still
-        run."""
+        On LVM, LUKS and software RAID, a write is returned as soon as it is queued, and perhaps not again when it
+        completes. `running` lists those writes meanwhile."""
         counted, written = self._read_sector_counter(), []
         if counted < self._last_count:
             raise OSError(f"{self._disk.name} was attached again")
@@ -170,7 +170,9 @@ def _sector_ranges(events: Iterable[tuple[bytes, bytes]]) -> Ranges:
 
 
 def _check_file_system(name: str) -> None:
-    """Raises OSError unless a file's extents are sectors of the disk, and a flush of the file writes them."""
+    """Raises OSError unless the device `name` has ext4 or XFS in a mode whose writes can be traced to their files.
+
+    For that, a file's extents must name sectors of this device, and flushing the file must write to those sectors."""
     ext4 = Path(f"/proc/fs/ext4/{name}/options")
     if not exists(ext4) and not exists(Path(f"/sys/fs/xfs/{name}")):
         raise OSError("the file system is neither ext4 nor XFS")
@@ -181,7 +183,8 @@ def _check_file_system(name: str) -> None:
 
 
 def _bio_tracker_for(disk: Path) -> Bios:
-    """The tracker of writes for a device without requests. Raises OSError unless its events are known to show all writes."""
+    """Returns a tracker for the writes to a device of LVM, LUKS or software RAID. Raises OSError for any device whose
+    trace events may miss a write."""
     if not exists(disk / "dm") and not exists(disk / "md"):
         raise OSError(f"{disk.name} is not a plain disk, LVM, LUKS or software RAID")
     if (disk / "queue/dax").read_text().strip() != "0":  # programs can write to it without a bio

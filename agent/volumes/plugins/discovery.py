@@ -1,4 +1,4 @@
-"""Finds the plugins that the host runs itself. As in Docker, each has a socket, or a file with its address."""
+"""Finds the Docker plugins that run on the host without swarmd. Each has a socket, or a file with its address."""
 
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,6 +1,6 @@
 """Creates, mounts and removes the volumes of plugins.
 
-A node asks the plugin for one mount of a volume, however many containers hold it. It binds that mount to the volume's usual
+A node asks the plugin for one mount of a volume, however many containers use it. It binds that mount to the volume's usual
 directory, where containers find it. Plugins refuse repeated calls, and forget volumes when they crash. So:
 
 * The id of a mount is on disk before the plugin gets it, and stays until the plugin has answered its `Unmount`.
@@ -9,7 +9,8 @@ directory, where containers find it. Plugins refuse repeated calls, and forget v
 * A plugin that counts its mounts may skip the next one after a failed `Unmount`, and return the empty directory below. So
   if a volume was a filesystem of its own, it must be one again, until the plugin has unmounted it without an error.
 
-A container cannot get a new mount while it runs. So the holders of a dead mount are killed, and their restart policies apply.
+A container cannot get a new mount while it runs. So if a mount dies, its containers are killed, and their restart
+policies apply.
 Only child processes look into a mount, because that blocks while the plugin hangs.
 """
 
@@ -46,6 +47,8 @@ type Kill = Callable[[str], Awaitable[None]]  # takes the id of a container
 
 @dataclass
 class _Mount:
+    """The stored record of one mount that a plugin has made, or was asked to make."""
+
     plugin: str
     id: str
     source: str = ""  # the plugin's mount point on this host

@@ -136,6 +136,7 @@ def parse_object(text: bytes) -> dict[str, Any] | None:
 
 
 def masks_of(secrets: Iterable[str]) -> Masks:
+    """Returns the masks that hide these secrets in a text. Secrets shorter than MIN_SECRET stay visible."""
     return Masks.of(each.encode() for each in secrets if len(each) >= MIN_SECRET)
 
 

@@ -1,5 +1,6 @@
-"""Backs up volumes of this node. One freeze of their containers captures all of them. Then each goes to its own
-repository."""
+"""Backs up volumes of this node. Their containers are frozen once, so that all backups show the same instant. Then each
+volume goes to its own restic repository.
+"""
 
 import asyncio
 from collections.abc import Iterator, Sequence
@@ -71,9 +72,9 @@ class VolumeBackups:
         return version
 
     def _is_repository_damaged(self, repository: BackupRepository) -> bool:
-        """Whether a read-back, which verifies stored backups, has found damage in the repository.
+        """Whether the regular verification of stored backups (the read-back) has found damage in the repository.
 
-        It looks at the current state, because the damage may have been found since this backup began."""
+        It reads the managers' latest state, because the damage may have been found since this backup began."""
         declared = self.store.swarm.declared(repository.volume)
         return declared is not None and bool(read_back_of(declared.backup, repository.plan.target).damage)
 

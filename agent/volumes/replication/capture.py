@@ -1,8 +1,10 @@
-"""Captures a directory tree as it is at one moment, in another directory of the same host.
+"""Makes a *capture*: a local copy of a directory tree that shows one instant, although containers write to the tree. The
+containers are frozen (paused) only for the last changes.
 
 It starts from a list of the files' versions (`listing`). A partial capture has only the files that have changed since the list.
 
-1. While containers run, each settled file is copied into a pool. The pool records its version: the inode and its ctime.
+1. While containers run, each settled file is copied into a staging directory (`pool`), which records its version: the
+   inode and its ctime.
 2. While containers are frozen, the tree is compared with the list. Only versions that the pool lacks are copied. An unchanged
    file costs one `stat`, and an unchanged directory is not read.
 3. After the thaw, the new tree is built from the pool. The source is not read again.
@@ -201,6 +203,7 @@ class Capture:
 
     @asynccontextmanager
     async def _translating_errors(self, timeout: float | None = None) -> AsyncIterator[None]:
+        """Limits the block to `timeout` seconds, and turns a timeout or an OSError into an error that names the volume."""
         name = self._source.name
         try:
             async with asyncio.timeout(timeout) as deadline:

@@ -20,7 +20,8 @@ def earlier_copy_times(store: VolumeStore, name: str) -> list[Timestamp]:
 
 @asynccontextmanager
 async def earlier_copy(store: VolumeStore, name: str, at: Timestamp) -> AsyncIterator[Path]:
-    """Yields a directory with the newest copy that is not later than `at`. The caller must not write to it.
+    """Yields a directory with this node's newest copy of the volume from the time `at` or before. The caller must not
+    write to it.
 
     Replication continues meanwhile. Raises SwarmError."""
     async with store.scratch() as directory:

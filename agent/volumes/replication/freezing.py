@@ -1,4 +1,4 @@
-"""Freezes the containers of a volume while a copy takes the last changes, so that the copy is consistent.
+"""Freezes (pauses) the containers of a volume while its last changes are copied, so that the copy is consistent.
 
 Freezing the file system instead of the containers would also freeze the node's log.
 """
@@ -65,10 +65,10 @@ class Freezer:
 
     @asynccontextmanager
     async def between_copy_commands(self, users: Sequence[str], commands: types.VolumeCopies) -> AsyncIterator[None]:
-        """Runs the volume's `before` command in each running container of `users`, and its `after` command when the
-        block ends.
+        """Runs the volume's `before` command in each running container of `users`, and its `after` command when the block
+        ends.
 
-        It freezes nothing."""
+        These commands replace the freeze, so the containers keep running."""
         running = []
         for user in users:
             state = await self.runtime.state(user)

@@ -1,8 +1,11 @@
-"""Makes sure that containers mount the current contents of a volume, and that no copy overwrites better ones.
+"""Makes sure that containers mount the current files of a volume, and that no copy overwrites files with newer writes.
 
-The managers raise the generation of a volume when other contents become the volume. The new primary node then activates
-its copy, its own contents, or an empty volume. The previous contents are never merged. They become the volume
-`NAME.before-TIME`. If the copy has all their writes, a comparison removes that volume later (`comparison.leftovers`).
+A volume's *contents* are one set of its files: those in use, a copy, or what a move left behind. The managers raise the
+volume's *generation* when they choose other contents, as in a failover or move. The new primary node then puts its copy,
+its own files, or an empty directory into use.
+
+The previous contents are never merged. They are renamed to the volume `NAME.before-TIME`. If the copy has all their
+writes, that volume is removed after their checksums were compared (`comparison.leftovers`).
 """
 
 import asyncio
@@ -91,9 +94,9 @@ def _has_all_writes(copy: About | None, own: About | None) -> bool:
 
 
 def metadata_after_activation(taken: About, volume: types.Volume, epoch: int, *, is_copy: bool = False) -> About:
-    """The metadata that the contents `taken` get when the primary node puts them into use.
+    """The metadata that a volume gets when its primary node starts to use the files with the metadata `taken`.
 
-    If they are a copy (`is_copy`), the new version supersedes the contents from which that copy was made."""
+    If these files are a copy (`is_copy`), the new version supersedes the files from which that copy was made."""
     version = volume_versions.on_primary(taken.version, volume, epoch)
     about = About(volume=volume.spec.name, volume_id=volume.id, generation=volume.home.generation)
     about.version.CopyFrom(volume_versions.superseding(version, [taken.version.term] if is_copy else []))
@@ -131,9 +134,11 @@ def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> 
 
 
 def successor_of(own: About, volume: types.Volume, node_name: str, epoch: int) -> types.Successor:
-    """The value for the field `successor` of this node's contents, now that the volume's primary node is `node_name`.
+    """Names the node and the decision (term) that have replaced this node's old files of the volume, whose metadata is
+    `own`.
 
-    The field names the node and term that have replaced them. It stays as it is if they were not replaced."""
+    `node_name` is the volume's current primary node. If the files were not replaced, it returns the stored
+    `own.successor`."""
     current = metadata_after_activation(About(), volume, epoch)
     if not is_replaced_by(own, current):
         return own.successor
@@ -141,10 +146,10 @@ def successor_of(own: About, volume: types.Volume, node_name: str, epoch: int) -
 
 
 async def set_namesakes_aside(store: VolumeStore, clock: Clock) -> None:
-    """Renames what the move of a namesake has left on this node to `NAME.before-TIME`. Raises OSError, InUse.
+    """Renames the old files of each namesake that has moved to another node to `NAME.before-TIME`. Raises OSError, InUse.
 
-    Namesakes are unrelated volumes that have the same name on several nodes. Another slot can then get a volume of that
-    name here."""
+    *Namesakes* are unrelated volumes with the same name on several nodes, such as one for each replica of a service. The
+    rename frees the name, so that another replica can get a volume on this node."""
     for about in await asyncio.to_thread(store.metadata_of_own_volumes):
         name, is_namesake = about.volume, about.volume_id.startswith(volume_versions.NAMESAKE)
         if is_namesake and volume_versions.is_left_behind(about) and not store.users(name):
@@ -155,7 +160,8 @@ async def set_namesakes_aside(store: VolumeStore, clock: Clock) -> None:
 
 
 def is_replaced_by(own: About, current: About) -> bool:
-    """Whether the managers have replaced this node's contents, `own`, when they chose the `current` ones."""
+    """Whether the managers have replaced this node's files of a volume (`own`) with those that are now in use
+    (`current`)."""
     is_earlier = own.volume_id == current.volume_id and own.generation < current.generation
     return is_earlier or (
         volume_versions.has_version(own) and volume_versions.supersedes(current.version, own.version.term)
@@ -163,7 +169,7 @@ def is_replaced_by(own: About, current: About) -> bool:
 
 
 def _check_files_not_lost(store: VolumeStore, volume: types.Volume, own: About | None) -> None:
-    """Raises FailedPrecondition if the primary node has lost the contents."""
+    """Raises FailedPrecondition if this node should have the volume's current files, but they are gone or outdated."""
     place = store.path(volume.spec.name)
     is_current = own is not None and own.volume_id == volume.id and own.generation >= volume.home.generation
     is_unknown = own is None or not own.volume_id
@@ -175,7 +181,7 @@ def _check_files_not_lost(store: VolumeStore, volume: types.Volume, own: About |
 
 
 async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About, clock: Clock) -> None:
-    """Keeps this node's copy as a volume `NAME.before-TIME` if the `incoming` contents lack some of its writes.
+    """Saves this node's copy as a volume `NAME.before-TIME` if it has writes that the `incoming` files lack.
 
     Call this before `incoming` replaces the copy. Raises Conflict if the managers have not decided to give up those
     writes. Also raises other SwarmErrors."""

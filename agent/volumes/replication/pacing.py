@@ -12,8 +12,9 @@ MAX_PAUSE = 2.0  # seconds, however many volumes there are
 
 
 class ScanPace:
-    """Limits a loop to `rate` volumes a second on average. The loop's next iteration handles all changes during a
-    pause."""
+    """Limits a loop over all volumes to `rate` volumes a second on average.
+
+    No change is lost in a pause, because the next iteration looks at all volumes again."""
 
     def __init__(self, rate: float) -> None:
         self._limit = RateLimit(rate, BURST * rate)

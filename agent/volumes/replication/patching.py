@@ -29,7 +29,7 @@ async def apply_patches(
     spares, loop, abandoned = copies.spare_files(volume), asyncio.get_running_loop(), threading.Event()
     room = 0.0  # bytes until the next check
 
-    def awaited[T](work: Coroutine[Any, Any, T]) -> T:
+    def run_in_event_loop[T](work: Coroutine[Any, Any, T]) -> T:
         future = asyncio.run_coroutine_threadsafe(work, loop)
         while not abandoned.is_set():
             with contextlib.suppress(TimeoutError):
@@ -37,16 +37,16 @@ async def apply_patches(
         future.cancel()
         raise InterruptedError
 
-    async def following() -> FilePatch | None:
+    async def next_patch() -> FilePatch | None:
         return await anext(patches, None)
 
-    def check(size: int) -> None:
+    def check_free_space(size: int) -> None:
         nonlocal room
         if (room := room - size) < 0 or abandoned.is_set():
-            room = min(awaited(copies.writable_bytes(volume)), CHECKED_BYTES) - size
+            room = min(run_in_event_loop(copies.writable_bytes(volume)), CHECKED_BYTES) - size
 
-    messages = iter(lambda: awaited(following()), None)
-    applying = asyncio.create_task(asyncio.to_thread(spares.apply_patches, target, messages, check))
+    messages = iter(lambda: run_in_event_loop(next_patch()), None)
+    applying = asyncio.create_task(asyncio.to_thread(spares.apply_patches, target, messages, check_free_space))
     try:
         while not (await asyncio.wait([applying], timeout=SIGN_INTERVAL))[0]:
             yield CopyTransfer(data=b"")

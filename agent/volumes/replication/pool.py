@@ -1,4 +1,8 @@
-"""Holds the files that a point-in-time copy (`capture`) has collected, and builds the directory tree from them."""
+"""Stages the files for a point-in-time copy of a volume (`capture`), and builds the directory tree from them.
+
+The staging directory is the *pool*. Most files go there while the containers run, and the rest while they are frozen. A
+file is *settled* if no write to it can still be running, so that any further change gives it a new ctime.
+"""
 
 import errno
 import os
@@ -105,7 +109,7 @@ class Pool:
         self._add_settled_or_large(visit())
 
     def update_tracked_files(self) -> None:
-        """Copies the newly changed blocks of the files in `followed`."""
+        """Copies the newly changed blocks of the files whose writes are tracked (`followed`)."""
         self._add_settled_or_large(self._open_each(self.followed))
 
     def _add_settled_or_large(self, found: Iterator[_Found]) -> None:
@@ -123,12 +127,14 @@ class Pool:
         self.followed = followed
 
     def _is_worth_tracking(self, status: os.stat_result) -> bool:
-        """Whether to track the file's writes block by block: it is large, or a direct write to it may still be running.
+        """Whether to track the file's writes block by block: it is large, or a write with O_DIRECT to it may still be
+        running.
 
-        A database with direct writes may have many small files of the second kind, although they are idle."""
+        A database that uses O_DIRECT may have many small idle files of the second kind."""
         return status.st_size >= self._limits.large_bytes or status.st_ino in self._settled.but
 
     def add_during_freeze(self, changed: list[bytes]) -> None:
+        """Copies all files that are not staged in their current version yet. Call this while no container writes."""
         self._is_frozen = True
         self._changed = dict.fromkeys(self._missed.union(changed))
         for path in self._changed:
@@ -144,6 +150,7 @@ class Pool:
                 self._add_path(path, handle, status)
 
     def build(self, target: Path) -> None:
+        """Creates the directory tree `target` with hard links to the staged files, and updates the file list."""
         self._update_file_list()
         paths = set(self._directories if self._whole else [b""])
         for path in (*self._files, *(path for path, status in self._changed.items() if status is not None)):
@@ -219,7 +226,8 @@ class Pool:
             self._files[path] = self._add_file(handle, status, settled=True)
 
     def _add_file(self, handle: int, status: os.stat_result, *, settled: bool) -> str:
-        """Makes sure that the pool has this version of a file. Returns its name there."""
+        """Copies the file into the staging directory, unless its current version is there already. Returns its name
+        there."""
         inode = _inode_key(status)
         if self._versions.get(inode) == status.st_ctime_ns:
             return inode
@@ -278,7 +286,7 @@ class Pool:
         return is_dense
 
     def _update_in_place(self, old: int, new: int, size: int) -> None:
-        """Writes the chunks that differ."""
+        """Compares the file `old` with its staged copy `new`, and rewrites only the chunks of the copy that differ."""
         check_room(self.directory, size - os.fstat(new).st_size)
         os.ftruncate(new, size)
         wanted, found = bytearray(self._limits.compared_bytes), bytearray(self._limits.compared_bytes)

@@ -1,9 +1,11 @@
 """Replicates the volumes whose primary node is this one, and reports this node's volumes and copies to the managers.
 
-A *round* (`rounds`) brings the copies of a volume up to date. Each volume gets one every minute, or as its settings
-say. The volumes of a copy set get their round together (`sets`), as soon as one of them is due. If a volume leaves this
-node, its last round waits until no container uses it. Then the copies have all writes, and are marked as final. Between
-the rounds, the copies are compared with the volume (`comparison`).
+A volume's *primary node* has the files that are in use. A *round* (`sending`) brings the copies on other nodes up to
+date. Each volume gets one every minute, or as its settings say. The volumes of a *copy set* are copied at one instant, so
+they share a round as soon as one of them is due.
+
+If a volume leaves this node, its last round waits until no container uses it. Then the copies have all writes, and are
+marked as final. Between the rounds, the checksums of the copies are compared with those of the volume (`comparison`).
 """
 
 import asyncio
@@ -118,8 +120,8 @@ class PrimaryVolumes:
         """Starts a round of replication for the volume, and waits for it. Returns early if copying fails or takes too
         long.
 
-        It does not wait for a report to the managers. Nodes report their copies at once when the primary node is lost
-        (`may_be_last_copy`)."""
+        It does not wait until the managers know of the new copies. If this node is then lost, the other nodes report
+        their copies at once (`reporting`)."""
         volume = self.store.swarm.declared(name)
         if volume is None or volume not in self.volumes_in_use_here():
             return
@@ -139,16 +141,18 @@ class PrimaryVolumes:
         Returns the volumes whose copies may lack writes."""
         now = self.clock.monotonic()
 
-        def copied() -> dict[str, ReplicationState]:
-            """The progress of this node's volumes that need another round, by name."""
+        def needing_a_round() -> dict[str, ReplicationState]:
+            """The replication state of this node's volumes that need another round, by name."""
             mine = ((each, self._state_of(each)) for each in self.volumes_in_use_here())
             return {volume.spec.name: progress for volume, progress in mine if progress.next_round_at(volume) < NEVER}
 
-        for progress in copied().values():
+        for progress in needing_a_round().values():
             progress.stopped_at = now
         self.changed()
-        await self._changed.wait_until(lambda: all(each.covered >= now for each in copied().values()), timeout)
-        return [name for name, each in copied().items() if each.covered < now or each.problem or each.too_early]
+        await self._changed.wait_until(lambda: all(each.covered >= now for each in needing_a_round().values()), timeout)
+        return [
+            name for name, each in needing_a_round().items() if each.covered < now or each.problem or each.too_early
+        ]
 
     async def run(self) -> None:
         """Copies, compares and reports this node's volumes until cancelled."""
@@ -231,12 +235,12 @@ class PrimaryVolumes:
         )
 
     async def _apply_primary_nodes(self) -> bool:
-        """Applies the managers' choice of each volume's primary node to this node's disk. Returns False if any volume
-        failed.
+        """Updates this node's disk after the managers have chosen a primary node for a volume. Returns False if any
+        volume failed.
 
-        If this node is the primary node, it puts the right contents into use. It does not wait for a new task, because
-        containers may use the volume already, or its service may be stopped. If another node is the primary node, this
-        node marks its old contents as replaced."""
+        If they chose this node, it puts the chosen files into use now. It cannot leave that to the next task, because
+        containers may use the volume already, or its service may be stopped. If they chose another node, this node marks
+        its old files as replaced."""
         known = {about.volume: about for about in await asyncio.to_thread(self.store.history.all)}
         store, mirror, has_worked = self.store, self.mirror(), True
         for volume in list(mirror.every(types.Volume)):
@@ -261,6 +265,8 @@ class PrimaryVolumes:
         return has_worked
 
     def _has_current_term(self, volume: types.Volume, about: About | None) -> bool:
+        """Whether the volume's metadata on this node shows the managers' latest choice of its files, so that nothing is
+        left to do."""
         return about is not None and about.version.term == term_of(volume, self.store.swarm.epoch())
 
     def _can_put_into_use(self, volume: types.Volume) -> bool:
@@ -320,7 +326,7 @@ class PrimaryVolumes:
     # ---------------------------------------------------------------------------------------------------------- rounds
 
     def volumes_in_use_here(self) -> list[types.Volume]:
-        """The volumes whose primary node is this one, and whose current generation this node has put into use."""
+        """The volumes whose primary node is this one, once this node has switched to the files that the managers chose."""
         here = [volume for volume in self.mirror().every(types.Volume) if volume.home.node_id == self.node_id]
         own = {about.volume_id: about.generation for about in self.store.metadata_of_own_volumes()} if here else {}
         return [volume for volume in here if own.get(volume.id, 0) >= volume.home.generation]
@@ -395,10 +401,9 @@ class PrimaryVolumes:
         return max(due, *(self._progress[each.id].backoff_ends_at(each) for each in volumes))
 
     def _has_stopping_tasks(self, volume: types.Volume) -> bool:
-        """Whether tasks still use the volume, and no standalone container does.
+        """Whether a volume that is leaving this node is still used by tasks, and by no standalone container.
 
-        The caller asks this of a volume that is leaving this node. Its tasks are stopping, but may have a long grace
-        period."""
+        Those tasks are stopping, but may have a long grace period."""
         users = self.store.users(volume.spec.name)
         return bool(users) and not any(map(self.store.is_standalone, users))
 

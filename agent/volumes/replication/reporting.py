@@ -50,23 +50,25 @@ def needs_new_report(reported: Sequence[types.HeldVolume], held: Sequence[types.
 
 
 def may_be_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bool:
-    """Whether no newer copy may follow: the volume is leaving its primary node, or the next copy is overdue.
+    """Whether this node's copy may be the last that it gets: the volume is leaving its primary node, or the next copy is
+    overdue.
 
-    This copy may then become the volume, so the managers need its exact time."""
+    A move or failover may then use this copy, so the managers need its exact time."""
     next_at = seconds_of(held.contents_at) + (seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL)
     return held.HasField("contents_at") and (volume.home.HasField("leaving_since") or now > next_at + OVERDUE)
 
 
 def has_overtaken_backup(held: types.HeldVolume, volume: types.Volume, reported: Sequence[types.HeldVolume]) -> bool:
-    """Whether a copy has become at least as new as the last backup since this node reported it.
+    """Whether this node's copy is now at least as new as the volume's last backup, but was older in the last report.
 
-    Until the next report, the managers think that the copy is older, and would advise a restore."""
+    Until the next report, the managers would advise a restore from that backup instead of a failover to the copy."""
     backup_at = seconds_of(volume.backup.contents_at)
     known = (seconds_of(each.contents_at) for each in reported if each.volume_id == held.volume_id)
     return next(known, 0.0) < backup_at <= seconds_of(held.contents_at)
 
 
 def _without_times(held: types.HeldVolume) -> types.HeldVolume:
+    """Returns the report without the times and durations that change with each round of replication."""
     rest = types.HeldVolume()
     rest.CopyFrom(held)
     rest.ClearField("contents_at")

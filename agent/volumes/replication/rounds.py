@@ -2,8 +2,8 @@
 
 A *pass* is one run of rsync. A *partial* pass sends only the files that have changed since the pass before it.
 
-A round first sends the differences while containers run. Then this node captures the files that have changed since (`capture`),
-and freezes the containers for the end of that. After the thaw, a partial pass sends the captured files.
+A round first sends the differences while containers run. Then this node makes a *capture*, a local copy of the files that
+have changed since. It freezes (pauses) the containers for the end of that. Afterwards a partial pass sends the capture.
 
 * Large files that keep changing bypass rsync. The partial pass sends their changed blocks (`blocks.patches`).
 * Without disk space for a capture, passes are repeated until little is left. Then containers are frozen while rsync reads
@@ -130,6 +130,8 @@ class _RoundSteps:
             await self.passes.send(self._start_of_last_pass(), self.source)
 
     async def track_large_files(self) -> None:
+        """Starts or continues to track the changed blocks of the volume's largest files, so that rsync need not read
+        them."""
         paths = await largest_files(self.source, self.limits.large_bytes, self.limits.max_followed)
         try:
             await run_shielded(asyncio.to_thread(self.baseline.track_files, self.source, paths))
@@ -156,11 +158,10 @@ class _RoundSteps:
                 break
 
     async def send_from_capture(self, scratch: Callable[[], AbstractAsyncContextManager[Path]]) -> None:
-        """Captures the last changes locally during a short freeze, and sends them after the thaw. That completes the
-        copies.
+        """Completes the copies: it saves the last changes locally while the containers are briefly frozen, and then sends
+        them.
 
-        If that fails, further passes leave little to send to the remaining targets, and the caller uses
-        `send_while_frozen`."""
+        If that fails, it runs rsync again while the containers run, so that little is left for `send_while_frozen`."""
         passes = self.passes
         targets, unsent = passes.remaining_targets(), passes.patched
         passes.patched = ()
@@ -199,7 +200,8 @@ class _RoundSteps:
             self.baseline.mark_as_sent(self.moment)
 
     async def send_while_frozen(self) -> None:
-        """Sends the last pass, in which rsync reads the files while they are quiesced."""
+        """Completes the copies with a last run of rsync, while the containers are frozen or their `before` command is in
+        effect."""
         passes, limit = self.passes, SYNC_TIMEOUT if self.changing else self.limits.max_frozen
         if self.expected > limit and not self.changing:
             refusal = await freeze_too_long_error(self.source, self.limits, self.expected, self.obstacle)
@@ -288,6 +290,7 @@ class _ParallelPasses:
         partial: bool = False,
         patches: Patches | None = None,
     ) -> None:
+        """Connects to each remaining target for one rsync pass. No file is read before `start_reading`."""
         for id_ in self.remaining_targets():
             steps = Steps(self.listing, partial, patches, self.base, self.patched)
             work = send(self._targets[id_], start, source, steps, changing=changing)

@@ -116,6 +116,7 @@ def _deletion_option(partial: bool) -> str:
 
 
 async def has_huge_file(directory: Path) -> bool:
+    """Whether the directory tree has a file of more than 32 GiB, for which rsync must choose its own block size."""
     with contextlib.suppress(OSError):
         if is_empty(directory):
             return False

@@ -101,23 +101,25 @@ class RoundSender:
     async def _recheck_mismatches(
         self, volume: types.Volume, progress: ReplicationState, targets: Mapping[str, CopyTarget], made: Round
     ) -> None:
-        """Lets the volume's comparisons recheck their mismatches after the round `made`.
+        """Lets the volume's checksum comparisons recheck their mismatches against the copies that the round `made` has
+        updated.
 
-        The check is cancelled as soon as a move or a shutdown needs the next round, because tasks are stopped for
-        that."""
+        The check is cancelled as soon as a move or a shutdown needs the next round, because stopped tasks wait for that
+        round."""
 
-        def is_awaited() -> bool:
+        def is_next_round_urgent() -> bool:
             current = self.mirror().find(types.Volume, volume.id) or volume
             return is_leaving(volume) or is_leaving(current) or progress.began < progress.stopped_at
 
-        if not is_awaited():
+        if not is_next_round_urgent():
             async with asyncio.TaskGroup() as group:
                 judging = group.create_task(self.comparisons.after_round(volume, targets, made, progress.began))
                 judging.add_done_callback(lambda _: self.changed.beat())
-                await self.changed.wait_until(lambda: judging.done() or is_awaited())
+                await self.changed.wait_until(lambda: judging.done() or is_next_round_urgent())
                 judging.cancel()
 
     def _freezer_for(self, names: Collection[str]) -> Quiesce:
+        """Returns a function whose context freezes all containers that use one of these volumes."""
         return lambda: self.freezer.frozen(lambda: sorted({user for name in names for user in self.store.users(name)}))
 
     def _part_of_round(

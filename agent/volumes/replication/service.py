@@ -91,7 +91,8 @@ class NodeCopiesService(NodeCopiesServicer):
 def check_sender(
     volumes: Iterable[types.Volume], start: CopyTransfer.Start, sender: str, receiver: str
 ) -> types.Volume:
-    """Raises PermissionDenied unless the managers want `receiver` to hold a copy of the volume that `sender` uses."""
+    """Returns the volume that `start` names. Raises PermissionDenied unless `sender` is its primary node, and the
+    managers want the node `receiver` to keep a copy of it."""
     for volume in volumes:
         if volume.spec.name == start.volume and receiver in copy_target_ids(volume):
             if (volume.home.node_id, volume.home.generation) == (sender, start.generation):

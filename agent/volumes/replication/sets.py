@@ -1,4 +1,5 @@
-"""Copies the volumes of a copy set (`Volume.copy_set`) at one moment, so that they can fail over together.
+"""Copies the volumes of a *copy set* to other nodes. These are volumes of one stack that must show the same instant, so
+that they can fail over together (`Volume.copy_set`).
 
 Each volume has its own round of replication (`rounds`), but the rounds wait for each other and share one freeze. The
 receivers keep their previous copies meanwhile. Afterwards each receiver switches to all its new copies in one step, or
@@ -31,7 +32,8 @@ Result = Round | SwarmError | OSError
 
 @dataclass(frozen=True)
 class VolumeInSet:
-    """One of the volumes that are copied at one instant. `copy` runs the volume's round with the set's freeze."""
+    """One of the volumes that are copied at one instant. `copy` replicates it, and takes the freeze that all of them
+    share."""
 
     copy: Callable[[Quiesce], Awaitable[Round]]
     targets: Mapping[str, CopyTarget]  # by node id
@@ -102,6 +104,7 @@ class SetRound:
 
     @asynccontextmanager
     async def _join_shared_freeze(self, name: str) -> AsyncIterator[None]:
+        """Runs the block while the containers of all volumes of the set are frozen. Each volume may do that only once."""
         if name in self._ready:
             raise Unavailable(f"the volume {name} needed a second freeze, which would show another moment")
         self._ready.add(name)
@@ -115,13 +118,15 @@ class SetRound:
         await self._thawed.wait()  # the freeze fails at its end if a container has started
 
     async def _freeze_when_all_are_ready(self, tasks: Mapping[str, asyncio.Task[None]]) -> None:
-        def late() -> set[str]:
+        def late_volumes() -> set[str]:
             return {name for name, task in tasks.items() if name not in self._ready and not task.done()}
 
-        await self._changed.wait_until(lambda: len(late()) < len(tasks))
-        if not await self._changed.wait_until(lambda: not late(), self.max_wait):
-            self.culprits = late()
-            raise DeadlineExceeded(f"the volume {min(late())} kept the rest of its set waiting for {self.max_wait:g} s")
+        await self._changed.wait_until(lambda: len(late_volumes()) < len(tasks))
+        if not await self._changed.wait_until(lambda: not late_volumes(), self.max_wait):
+            self.culprits = late_volumes()
+            raise DeadlineExceeded(
+                f"the volume {min(late_volumes())} kept the rest of its set waiting for {self.max_wait:g} s"
+            )
         if self._ready:
             async with self._timed_freeze(self._ready):
                 self._frozen_at = self.clock.wall()
@@ -133,6 +138,8 @@ class SetRound:
         return [name for name, member in self.members.items() if node_id in member.targets]
 
     async def _complete_copies_on(self, node_id: str, target: CopyTarget) -> None:
+        """Tells the node to switch to its new copies if all of them have arrived. Otherwise it records a problem for
+        each."""
         names = self._volumes_sent_to(node_id)
         arrived = {
             name: made

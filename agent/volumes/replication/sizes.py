@@ -1,8 +1,8 @@
-"""Measures the contents that this node keeps although other ones have replaced them, so that `status` can show their size.
+"""Measures the old files of volumes that a move, failover or restore has replaced, so that `status` can show their size.
 
-The managers also need the sizes of anonymous volumes that are set aside, because they keep the largest.
+The managers also need the sizes of the anonymous volumes that are retained for a rollback, because they keep the largest.
 
-Counting files takes long, and nothing writes to these contents. So each is counted once, in the background.
+Counting files takes long, and nothing writes to these volumes. So each is counted once, in the background.
 """
 
 from collections.abc import Sequence
@@ -19,7 +19,8 @@ type _Key = tuple[str, int]  # a volume's name, and when it was last used
 
 
 class ReplacedSizes:
-    """Caches the sizes of the volumes that were replaced or set aside, but are still on this node's disk."""
+    """Caches the sizes of the volumes that no task uses any more, because they were replaced or are kept only for a
+    rollback."""
 
     def __init__(self, store: VolumeStore) -> None:
         self._store = store

@@ -1,4 +1,4 @@
-"""Takes point-in-time snapshots of volumes while their containers keep writing."""
+"""Takes point-in-time snapshots of volumes, in temporary directories, while their containers keep writing."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -30,7 +30,8 @@ async def snapshot(store: VolumeStore, name: str, freezer: Freezer, clock: Clock
 async def snapshots(
     store: VolumeStore, names: Sequence[str], frozen: Frozen, clock: Clock
 ) -> AsyncIterator[dict[str, Path]]:
-    """Like `snapshot`, for several volumes in one freeze. The directories are keyed by volume."""
+    """Yields crash-consistent copies of several volumes that show the same instant, as temporary directories by volume
+    name."""
     from agent.volumes.replication.capture import capture_together
 
     def users() -> list[str]:

@@ -1,4 +1,7 @@
-"""What a primary node remembers of a volume's rounds, and when the next round is due."""
+"""Remembers how the last rounds of replication of a volume went, and decides when the next is due.
+
+A *round* brings the volume's copies on other nodes up to date.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -77,6 +80,7 @@ class ReplicationState:
         return self.began + max([RETRY_DELAY, *backoffs])
 
     def record_round_duration(self, seconds: float) -> None:
+        """Records how long a round took. After a slow round, the next one waits as long again, but at most MAX_REST."""
         cycle = seconds + min(seconds, MAX_REST) if seconds > EXPENSIVE_ROUND else 0.0
         self.cycles = [*self.cycles, cycle][-JUDGED_ROUNDS:]
 

@@ -1,7 +1,7 @@
-"""Captures volumes for a clone or a backup at the same instant as other nodes do.
+"""Takes volume snapshots for a clone or a backup at the same instant as other nodes do.
 
 The node waits for the leader twice. It freezes its containers only when all nodes have copied most files, and thaws them only
-when all nodes have frozen theirs. So there is an instant at which all are frozen, and each capture shows it.
+when all nodes have frozen theirs. So there is an instant at which all are frozen, and each volume snapshot shows it.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ async def capture_with_other_nodes[T](
     answers each with an item in `signals`."""
     responses: asyncio.Queue[T | None] = asyncio.Queue()
 
-    async def signal(timeout: float | None) -> None:
+    async def wait_for_leader(timeout: float | None) -> None:
         try:
             async with asyncio.timeout(timeout):
                 await anext(signals)
@@ -35,18 +35,18 @@ async def capture_with_other_nodes[T](
     @asynccontextmanager
     async def frozen_with_others(users: Callable[[], Iterable[str]]) -> AsyncIterator[None]:
         responses.put_nowait(waits)
-        await signal(None)  # the call has a deadline
+        await wait_for_leader(None)  # the call has a deadline
         async with frozen(users):
             responses.put_nowait(waits)
             yield
-            await signal(MAX_WAIT)
+            await wait_for_leader(MAX_WAIT)
 
-    async def forward() -> None:
+    async def queue_responses() -> None:
         async with aclosing(capture(frozen_with_others)) as capturing:
             async for response in capturing:
                 responses.put_nowait(response)
 
-    task = asyncio.create_task(forward())
+    task = asyncio.create_task(queue_responses())
     task.add_done_callback(lambda _: responses.put_nowait(None))
     try:
         while (response := await responses.get()) is not None:

@@ -1,5 +1,6 @@
-"""Runs one rsync pass: connects the rsync of this node with that of another node, through a gRPC call between the
-agents.
+"""Runs one *pass*, which is one run of rsync between this node and another, through a gRPC call between the agents.
+
+A *round* of replication has one or more passes, and its last pass completes the copy.
 
 The call's connection has long timeouts (`patient`), so a pass continues after a short network outage. A dead node must
 not block other work for that long. So the sender aborts a stalled pass if `CopyTarget.why_not_wait` gives a reason. The
@@ -232,7 +233,7 @@ async def _run_sending_rsync(
 
 
 async def _raise_peers_error(call: _WatchedCall, responses: asyncio.Task[None]) -> None:
-    """Raises the peer's error after our rsync has failed. Returns if the peer has only noticed our failure."""
+    """Raises the other node's error, if that is why this node's rsync has failed. Otherwise it returns."""
     with contextlib.suppress(Unavailable, TimeoutError):
         async with asyncio.timeout(START_TIMEOUT):
             with contextlib.suppress(*_CALL_CLOSED):
@@ -373,7 +374,7 @@ async def _relay_to_rsync(
 
 
 async def _wait_for_sender(reading: Awaitable[object]) -> None:
-    """Waits briefly until the sender stops writing, or gRPC would lose our error. Call this before a call fails."""
+    """Waits briefly until the sender stops writing. Call this before the call fails, or gRPC would not deliver the error."""
     with contextlib.suppress(TimeoutError):
         await asyncio.wait_for(reading, STOP_TIMEOUT)
 
@@ -441,7 +442,7 @@ class _RsyncFeeder:
             await asyncio.sleep(min(max(room / FASTEST_DISK, shortest), longest))
 
     async def _check_free_space(self) -> float:
-        """Returns how many bytes rsync may write."""
+        """Returns how many more bytes rsync may write. If the disk is full, it kills rsync and returns 0."""
         async with self._checking:
             try:
                 return await self._free_space()

@@ -1,4 +1,4 @@
-"""Compares the bytes of copies with those of their volumes, so that damage is found whatever caused it.
+"""Compares the checksums of copies with those of their volumes, so that damage is found whatever caused it.
 
 `sender` runs on the volume's primary node, and `receiver` on the node with the copy. `leftovers` compares the old
 contents that a move or failover has left behind. `schedule` runs one comparison at a time. None of them trusts a file's

@@ -1,7 +1,7 @@
-"""Compares the old contents that a move or failover left on this node with their successor, the contents now in use.
+"""Compares the old files of a volume, which a move or failover left on this node, with the files that replaced them.
 
-Versions show that the successor has all writes of the old contents, but not that its bytes are intact. So each file
-that has the same mtime in both must also have the same bytes. Only then are the old contents reported as redundant, or
+The versions show that the new files have all writes of the old ones, but not that their bytes are intact. So each file
+that has the same mtime in both must also have the same bytes. Only then are the old files reported as redundant, or
 removed.
 """
 

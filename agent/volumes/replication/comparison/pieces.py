@@ -1,4 +1,4 @@
-"""Divides the files of a tree into pieces, and reads their checksums. The functions block, and raise OSError."""
+"""Divides the files of a tree into *pieces* of 64 KiB, and reads their checksums. The functions block, and raise OSError."""
 
 import errno
 import hashlib
@@ -22,6 +22,8 @@ _UNREADABLE = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)  # from the disk, and fr
 
 
 class Piece(NamedTuple):
+    """Up to 64 KiB of the file at `path`, from `offset` on."""
+
     path: bytes = b""
     offset: int = 0
 

@@ -1,4 +1,5 @@
-"""The side of a comparison on the node that has the copy: it reads checksums, stores the record, and prepares repairs.
+"""Runs on the node that keeps a copy, while the volume's primary node compares their checksums. It reads the copy's
+checksums, stores the comparison's progress, and prepares the repair of files that differ.
 
 A repair overwrites the copy with the files of the primary node, but the damage may be on that node's disk. So before a
 repair, the copy's versions of the differing files become a volume `NAME.before-TIME`, which only users remove. That
@@ -47,10 +48,10 @@ class ComparedCopies:
     _reading: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)  # so primary nodes slow each other down
 
     async def checksums(self, request: ChecksumRequest) -> ChecksumResponse:
-        """Returns the checksums of the requested pieces of a copy.
+        """Returns the checksums of the requested 64 KiB pieces of this node's copy.
 
-        Replication may change the copy meanwhile. At worst, the primary node then checks a piece again, and it pauses
-        replication for that check."""
+        Replication may change the copy meanwhile, and cause a false mismatch. That does no harm, because the primary node
+        checks each mismatch again while replication pauses."""
         pieces = [Piece(each.path, each.offset) for each in request.pieces]
         _check_paths(piece.path for piece in pieces)
         if len(pieces) > MAX_PIECES or any(piece.offset % PIECE_BYTES or piece.offset >> 62 for piece in pieces):
@@ -80,6 +81,8 @@ class ComparedCopies:
         return copies.comparison_record(name)
 
     async def _prepare_repairs(self, request: UpdateComparisonRequest) -> None:
+        """Saves the copy's versions of the files that differ as a new volume, and makes the next rsync send those files
+        again."""
         name, trees, result = request.volume, self._require_file_trees(request.volume), request.record.result
         if request.set_aside:
             kept = await asyncio.to_thread(self.store.volumes_with_differing_files, name)

@@ -1,7 +1,10 @@
-"""Runs this node's comparisons of copies one at a time, and coordinates them with the rounds of replication.
+"""Schedules this node's *comparisons*, one at a time. Each checks a copy of a volume against the volume, by checksums.
+
+A *round* of replication updates the copies, so mismatches are checked again after the next one. A *leftover* is the old
+files of a volume that a move or failover left on this node; those are compared with the files that replaced them.
 
 A comparison pauses between its batches, so the containers have the disk nine tenths of the time. If a move waits for a
-comparison, that one runs first and does not pause.
+comparison, that one is *urgent*: it runs first and does not pause.
 """
 
 import asyncio
@@ -57,9 +60,9 @@ class _Failure:
 
 @dataclass(eq=False)
 class Comparisons:
-    """Schedules the comparisons of this node's volumes with their copies.
+    """Schedules the checksum comparisons between this node's volumes and their copies on other nodes.
 
-    `changed` is called when a comparison has ended, or waits for a round."""
+    `changed` is called when a comparison has ended, or must wait for the next round of replication."""
 
     store: VolumeStore
     clock: Clock
@@ -75,7 +78,8 @@ class Comparisons:
     # ---------------------------------------------------------------------------------------------------------- copies
 
     def update_volumes(self, volumes: Iterable[Volume]) -> None:
-        """Drops the comparisons that are outdated, and marks those as urgent that a move waits for.
+        """Drops the comparisons of volumes and copies that are gone or replaced, and gives priority to those that a move
+        waits for.
 
         Call this with the volumes whose primary node is this one, whenever they may have changed."""
         self._volumes = {each.id: each for each in volumes if not each.home.conflict}
@@ -89,8 +93,10 @@ class Comparisons:
         self._wake.beat()
 
     def quiesce_with_reads(self, volume: Volume, quiesce: Quiesce) -> Quiesce:
-        """Wraps `quiesce` for one round, so that the volume's comparisons read their constantly changing pieces during
-        the freeze."""
+        """Wraps `quiesce`, which stops the volume's writers during one round of replication.
+
+        While they are stopped, the volume's comparisons read the parts of files that otherwise change too often to be
+        compared."""
         comparisons = list(self._copies.get(volume.id, {}).values())
         for each in comparisons:
             each.before_round()
@@ -150,11 +156,10 @@ class Comparisons:
     # ------------------------------------------------------------------------------------------------------- leftovers
 
     async def schedule_leftovers(self) -> None:
-        """Schedules comparisons for the old contents that moves and failovers have left on this node. Call this
-        regularly.
+        """Schedules a checksum comparison for the old files of each volume that a move or failover has left on this node.
 
-        Old contents are compared with their successor once. That is repeated if they change, or if the successor's copy
-        was verified again."""
+        They are compared once with the files that replaced them, and again if they change or if this node's copy of the
+        volume was verified again. Call this regularly."""
         store = self.store
         wanted = {aside: (name, store.path(name), self._remove_duplicate) for aside, name in store.duplicates.items()}
         states: dict[str, object] = dict.fromkeys(wanted)
@@ -192,6 +197,8 @@ class Comparisons:
         self.store.swarm.changed()
 
     async def _remove_duplicate(self, aside: str) -> None:
+        """Removes the volume `aside`, whose files a comparison has found in the volume that replaced it, unless it was
+        used since."""
         self.store.duplicates.pop(aside, None)
         if self.store.history.read(aside) is None:  # or a container may have written to it
             with suppress(InUse, NotFound):

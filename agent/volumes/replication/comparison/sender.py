@@ -1,4 +1,6 @@
-"""Compares one copy with its volume, on the primary node.
+"""Compares the checksums of a volume with those of one copy on another node. Runs on the volume's primary node.
+
+Files are compared in *pieces* of 64 KiB. A *round* of replication updates the copy, and briefly freezes the containers.
 
 A *scan* reads each piece of the volume while the containers run, and asks the receiver for the same piece of the copy. A piece
 that does not match may only have changed since the last round. So it becomes a *suspect*, and `judge` decides after the next
@@ -8,7 +10,8 @@ round:
 * If the volume's file was the same before and after that round, the copy is wrong.
 * Otherwise the piece is busy. It is read during the next round's freeze, and the copy must then match that.
 
-The receiver sets the wrong files aside, and the next round sends them again. Their pieces stay suspects until they match.
+The receiver saves its versions of the wrong files as a new volume, and the next round sends them again. Their pieces stay
+suspects until they match.
 
 A move cannot wait until a busy file has been read in freezes. At the first piece that does not match, its scan leaves the rest
 of that file to rsync, which compares it whole in the next round.
@@ -49,6 +52,8 @@ FROZEN_TIMEOUT = 0.5  # seconds for which a freeze waits for a slow disk
 
 
 class ComparisonVerdict(enum.Enum):
+    """Whether a piece of the copy matches the volume, is damaged, or changes too often to tell."""
+
     RIGHT = enum.auto()  # or there is nothing to compare with
     WRONG = enum.auto()
     BUSY = enum.auto()
@@ -79,7 +84,7 @@ def judge(copy: bytes, before: Reading, after: Reading, frozen: tuple[bytes, byt
 
 @dataclass(eq=False)
 class Comparison:
-    """Compares one copy with its volume, again and again, until either node restarts.
+    """Compares the checksums of one copy with those of its volume, every six days, until either node restarts.
 
     The first comparison begins at once, because a crash may have damaged files. If `record` shows an unfinished
     comparison, that one ends first. The methods raise SwarmError and OSError. All can be cancelled, and repeated."""
@@ -112,7 +117,7 @@ class Comparison:
 
     @property
     def is_done(self) -> bool:
-        """Whether no comparison is running, and none is still owed after a restart or for a move."""
+        """Whether the last comparison has finished, and neither a restart nor a move requires a new one."""
         return not self._is_wanted and not self.record.HasField("position")
 
     @property
@@ -198,10 +203,10 @@ class Comparison:
 
     @asynccontextmanager
     async def reading_during_freeze(self) -> AsyncIterator[None]:
-        """Reads some constantly changing pieces at the start and at the end of a round's freeze, which this context
-        wraps.
+        """Reads the checksums of constantly changing parts of files before and after the block, while containers are
+        frozen.
 
-        A failed read never fails the round."""
+        The copy that is made in the block must match them. A failed read never fails the replication."""
         self._frozen, self._freezes = {}, self._freezes + 1
         is_only = self._freezes == 1  # or it is not known which freeze the copy shows
         first = await self._read_within_time_limit(
