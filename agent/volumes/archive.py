@@ -59,7 +59,7 @@ async def unpack(chunks: AsyncIterator[bytes], directory: Path) -> int:
         )
     if failure or last != END:
         raise InvalidArgument(
-            f"this is no complete tar archive ({failure or f'it breaks off after {size} bytes'}); "
+            f"the input is not a complete tar archive ({failure or f'it ends after {size} bytes'}); "
             "the volume was left as it was"
         )
     return size

@@ -181,7 +181,7 @@ class CopyStore:
         self._waiting.pop(start.volume, None)
         if start.HasField("contents_at") and start.moment not in ("", begun):
             raise Unavailable(
-                f"the first part of the copy of the volume {start.volume} is gone; the next round repeats it"
+                f"the transfer of the volume {start.volume} was interrupted on the receiving node; it will be retried"
             )
         incoming = self._directory / start.volume / "incoming"
         before = read_about(incoming / _ABOUT)
@@ -237,7 +237,7 @@ class CopyStore:
 
         The caller is inside `locked`. Raises Unavailable."""
         if volume in self._waiting:
-            raise Unavailable(f"a new copy of the volume {volume} waits for the rest of its set")
+            raise Unavailable(f"a new copy of the volume {volume} still waits for the volumes that are copied with it")
         await remove_tree(self._directory / volume / _SPARES)
 
     async def writable_bytes(self, volume: str) -> float:
@@ -312,7 +312,9 @@ class CopyStore:
 
         Raises Unavailable if there is no such copy."""
         if volume not in self._waiting or self._waiting[volume].set_round != set_round:
-            raise Unavailable(f"the new copy of the volume {volume} is gone; the next round repeats it")
+            raise Unavailable(
+                f"the new copy of the volume {volume} was discarded before it was complete; it will be sent again"
+            )
         return self._waiting[volume]
 
     async def complete_together(self, request: CompleteCopiesRequest) -> None:
@@ -347,7 +349,7 @@ class CopyStore:
             if exists(self._completing):
                 await asyncio.to_thread(self._make_set_complete)
         except OSError as error:
-            log.warning("the copies of a set may show different moments until its next round: %s", error)
+            log.warning("volumes that fail over together may have copies from different times for now: %s", error)
 
     def _make_set_complete(self) -> None:
         set_round = self._completing.read_bytes().decode()

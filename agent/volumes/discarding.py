@@ -61,7 +61,7 @@ class Discarder:
                 except NotFound:
                     pass  # a user was faster
                 except (SwarmError, OSError) as error:
-                    log.warning("the volume %s stays for now: %s", name, error)
+                    log.warning("the unused anonymous volume %s cannot be removed yet: %s", name, error)
             await (self._changed.wait_until(changed.is_set, CHECK_INTERVAL) if self._set_aside else changed.wait())
             await asyncio.sleep(PAUSE)
 
@@ -78,7 +78,9 @@ class Discarder:
                 and self._is_unused_anonymous_volume(name)
             ):
                 log.info(
-                    "removing the volume %s: %s", name, "its time is over" if has_expired else "its disk runs short"
+                    "removing the volume %s: %s",
+                    name,
+                    "its retention period has ended" if has_expired else "its disk is nearly full",
                 )
                 yield name
 

@@ -183,7 +183,7 @@ def _remove_unlisted_files(differences: Path, tree: Path) -> list[Path]:
     `differences` is the output of `comm`, which indents these records. Raises Conflict if any other record is in it."""
     for record in _read_records(differences):
         if not record.startswith("\t"):
-            raise Conflict(f"the copy lacks the current {record.partition(' ')[2]!r}")
+            raise Conflict(f"the copy lacks the latest version of the file {record.partition(' ')[2]!r}")
     directories = []
     for record in _read_records(differences):
         kind, _, name = record[1:].partition(" ")

@@ -154,7 +154,7 @@ class Leases:
 
     async def _wait_for_lease(self, id_: str, purpose: str) -> None:
         if not await self._granted.wait_until(lambda: self._lasts_long_enough(id_), self._admit_timeout):
-            raise NoLease(f"the managers do not confirm that this node may {purpose}")
+            raise NoLease(f"the managers have not confirmed that this node may {purpose}; check its connection to them")
         await self._update_guard()
 
     def _lasts_long_enough(self, id_: str) -> bool:

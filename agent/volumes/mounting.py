@@ -39,10 +39,11 @@ def check_same_options(wanted: VolumeSpec, existing: VolumeSpec, *, is_lenient: 
     if is_lenient and plugin_of(wanted) in ("", plugin_of(existing)):
         log.warning("%s, and is used as it is", problem)
         return
-    what = "that keeps the files of its device" if existing.options and not plugin_of(existing) else ""
+    mounts_device = existing.options and not plugin_of(existing)
+    effect = "keeps the files on the device that it mounts" if mounts_device else "deletes its files"
     raise FailedPrecondition(
         f"{problem}; choose another name, or remove its services and containers, and then the volume "
-        f"({what or 'that deletes its files'})"
+        f"(removing it {effect})"
     )
 
 

@@ -54,11 +54,8 @@ from agent.volumes.subpaths import empty_subpath, fill_subpath, release_subpaths
 RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
 SHARED_PREFIX = "shared-"  # of the last part in the name of an anonymous volume that sidecars mount too
 SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
-_NOT_INHERITED = (
-    FRESH_LABEL,
-    "com.docker.compose.",
-    "com.docker.volume.",
-)  # by `NAME.before-TIME`, which must not pass for NAME
+# The labels that a volume `NAME.before-TIME` does not inherit, because it must not pass for NAME.
+_NOT_INHERITED = (FRESH_LABEL, "com.docker.compose.", "com.docker.volume.")
 
 
 @dataclass(frozen=True)
@@ -424,11 +421,15 @@ class VolumeStore(VolumeInventory):
 
     def _check_stored_locally(self, name: str) -> None:
         if plugin := self.plugin_of(name):
-            raise FailedPrecondition(f"the plugin {plugin} stores the volume {name}; use the tools of that storage")
+            raise FailedPrecondition(
+                f"the plugin {plugin} stores the volume {name}, so swarmctl cannot copy, back up or restore it; "
+                "use the tools of that storage"
+            )
         device = self._spec(name).options.get("device")
         if device:
             raise FailedPrecondition(
-                f"the volume {name} only mounts {device}, which is stored elsewhere; copy that itself"
+                f"the files of the volume {name} are on {device}, which its driver options mount, so swarmctl cannot copy, "
+                "back up or restore them; use the tools of that storage"
             )
 
     @asynccontextmanager
@@ -533,8 +534,8 @@ class VolumeStore(VolumeInventory):
             about, declared = self.history.read(name), self.swarm.declared(name) or types.Volume()
             if declared.home.conflict or (about is not None and is_left_behind(about) and exists(self.path(name))):
                 raise FailedPrecondition(
-                    f"the volume {name} has newer contents than those on this node; mount it read-only, or see "
-                    "`swarmctl status` and `swarmctl volume ls`"
+                    f"this node's files of the volume {name} are outdated, because another node or a backup has newer ones; "
+                    "mount it read-only, or see `swarmctl status` and `swarmctl volume ls`"
                 )
         if not self.is_single_writer(name, spec):
             return

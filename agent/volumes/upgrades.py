@@ -84,7 +84,7 @@ async def reasons_to_skip_snapshots(store: VolumeStore, names: Collection[str], 
     for name in sorted(sizes, key=sizes.__getitem__):
         total += sizes[name]
         if is_bounded and total >= MAX_COPIED:
-            found[name] = "the file system has no reflinks, and the copy would take 1 GiB or more"
+            found[name] = "the file system has no reflinks (copy-on-write), and a full copy would take 1 GiB or more"
             continue
         try:
             await make_room(store.path(name), 2 * total)  # the new version needs room too
@@ -140,7 +140,9 @@ async def restore(store: VolumeStore, snapshots: Mapping[str, str], is_alone: Ca
 
         async with store.locked(snapshots):
             if not are_as_kept or not is_alone():
-                raise InUse("another container has used the volumes or their snapshots")
+                raise InUse(
+                    "another container has used the volumes or their snapshots, so a restore could lose its writes"
+                )
             await store.change_on_disk(swap_in_snapshots)
 
 

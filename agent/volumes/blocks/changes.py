@@ -188,7 +188,9 @@ class _TracedDisk:
         try:
             self.recent += () if self.is_closed else self._trace.read()
         except OSError as error:
-            log.warning("large files of volumes are read whole once more: %s", error)
+            log.warning(
+                "the trace of disk writes failed, so the next copies of volumes read their large files whole: %s", error
+            )
             self.close()
         for file in self.files if self._trace.remapped else ():
             if file.inode in self._trace.remapped:

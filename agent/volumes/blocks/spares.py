@@ -135,7 +135,7 @@ def _write_patch(
             if message.sample_digest and message.sample_digest != digest_at(file, message.sample_at):
                 raise Conflict(f"the patched file {os.fsdecode(path)!r} differs from the volume's")
             return written, message
-    raise InvalidArgument(f"the patch of {os.fsdecode(path)!r} breaks off")
+    raise InvalidArgument(f"the patch of {os.fsdecode(path)!r} ends before its last message")
 
 
 def _changes_only_times(patch: FilePatch, file: int) -> bool:

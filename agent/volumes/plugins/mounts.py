@@ -94,7 +94,9 @@ class PluginVolumes:
                         raise
             except FailedPrecondition as error:
                 if not force:
-                    raise FailedPrecondition(f"{error}; with --force, the node only forgets the volume") from error
+                    raise FailedPrecondition(
+                        f"{error}; --force removes the volume from this node, but not from the plugin"
+                    ) from error
             await self._remove_mount_record(spec.name)
             await run_shielded(asyncio.to_thread(durable.remove, self._own_filesystem_marker(spec.name)))
 

@@ -68,7 +68,10 @@ class VolumeBackups:
         version = await next_copy_metadata(self.store, name, self.freezer)
         if latest is not None and volume_versions.conflicts_with(version, latest):
             self.store.history.start_new_branch(name)
-            raise Conflict("the latest backup has writes that the volume lacks, so it stays the latest")
+            raise Conflict(
+                "no backup was made, because the latest backup has writes that the volume lacks; "
+                "`swarmctl status` says what to do"
+            )
         return version
 
     def _is_repository_damaged(self, repository: BackupRepository) -> bool:

@@ -79,8 +79,8 @@ async def freeze_too_long_error(source: Path, limits: Limits, expected: float, c
             "on a plain disk, LVM, LUKS or software RAID"
         )
     return DeadlineExceeded(
-        f"the volume {source.name} (on {''.join(kind[-1:])}) would be frozen for about {expected:.0f} s, and the limit is "
-        f"{limits.max_frozen:g} s: "
+        f"the containers of the volume {source.name} (on {''.join(kind[-1:])}) would be frozen for about {expected:.0f} s, "
+        f"and the limit is {limits.max_frozen:g} s: "
         + (
             cause
             or "it changes too fast or has too many files; give it a faster disk, or split it into several volumes"
@@ -212,7 +212,7 @@ class Capture:
             if deadline.expired():
                 raise DeadlineExceeded(
                     f"the volume {name} changes too fast or has too many files: "
-                    f"its last differences took longer than {timeout:g} s"
+                    f"copying its last changes took longer than {timeout:g} s"
                 ) from error
             raise disk_error(
                 error, self._source, InternalError(f"the volume {name} cannot be copied: {error}")

@@ -42,7 +42,7 @@ async def activate(store: VolumeStore, volume: types.Volume, node_id: str, clock
     if not volume.home.node_id:
         return
     if volume.home.node_id != node_id or volume.home.HasField("leaving_since"):
-        raise FailedPrecondition(f"the volume {volume.spec.name} belongs to another node now, or moves there")
+        raise FailedPrecondition(f"the volume {volume.spec.name} belongs to another node now, or is moving to one")
     async with store.lock_for_choosing_files(volume.spec.name):
         try:
             await _put_into_use(store, volume, clock)

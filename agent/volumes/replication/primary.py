@@ -260,7 +260,7 @@ class PrimaryVolumes:
         try:
             await set_namesakes_aside(store, self.clock)
         except (SwarmError, OSError) as error:
-            log.warning("what a move has left behind cannot be set aside: %s", error)
+            log.warning("the old files of a moved volume cannot be renamed: %s", error)
             return False
         return has_worked
 

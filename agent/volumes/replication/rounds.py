@@ -324,7 +324,7 @@ class _ParallelPasses:
                     del self._running[id_]
                     await cancel_and_wait(task)
                     self.problems[id_] = DeadlineExceeded(
-                        f"{self._targets[id_].name} did not take the last differences within {timeout:g} s"
+                        f"{self._targets[id_].name} did not receive the last changes of the volume within {timeout:g} s"
                     )
 
     async def finish(self) -> None:

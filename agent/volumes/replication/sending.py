@@ -248,7 +248,7 @@ class RoundSender:
         """Counts the bytes of a move and limits their rate. Raises FailedPrecondition if the move was cancelled."""
         current = self.mirror().find(types.Volume, volume.id)
         if current is None or volume.home.next_node_id not in copy_target_ids(current):
-            raise FailedPrecondition("the move was given up")
+            raise FailedPrecondition("the move was cancelled")
         progress.moved += size
         if current.home.rate and not is_leaving(current):
             await asyncio.sleep(size / current.home.rate)

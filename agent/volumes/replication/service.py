@@ -98,6 +98,6 @@ def check_sender(
             if (volume.home.node_id, volume.home.generation) == (sender, start.generation):
                 return volume
             raise PermissionDenied(
-                f"node {sender} is not where the volume {start.volume} is used now, as far as node {receiver} knows"
+                f"node {receiver} refuses the copy, because it does not know {sender} as the primary node of {start.volume}"
             )
-    raise PermissionDenied(f"node {receiver} holds no copy of the volume {start.volume}, as far as it knows")
+    raise PermissionDenied(f"the managers have not told node {receiver} to keep a copy of the volume {start.volume}")

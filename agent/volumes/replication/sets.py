@@ -106,7 +106,7 @@ class SetRound:
     async def _join_shared_freeze(self, name: str) -> AsyncIterator[None]:
         """Runs the block while the containers of all volumes of the set are frozen. Each volume may do that only once."""
         if name in self._ready:
-            raise Unavailable(f"the volume {name} needed a second freeze, which would show another moment")
+            raise Unavailable(f"the volume {name} could not be copied at the same instant as the rest of its copy set")
         self._ready.add(name)
         self._changed.beat()
         try:
@@ -125,7 +125,7 @@ class SetRound:
         if not await self._changed.wait_until(lambda: not late_volumes(), self.max_wait):
             self.culprits = late_volumes()
             raise DeadlineExceeded(
-                f"the volume {min(late_volumes())} kept the rest of its set waiting for {self.max_wait:g} s"
+                f"the volume {min(late_volumes())} delayed the volumes that are copied with it by {self.max_wait:g} s"
             )
         if self._ready:
             async with self._timed_freeze(self._ready):

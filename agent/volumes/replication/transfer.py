@@ -187,7 +187,7 @@ async def _begin_pass(call: _WatchedCall, start: CopyTransfer.Start, peer: str) 
             response = await call.read()
             return response if isinstance(response, CopyTransfer) else CopyTransfer()
     except TimeoutError as error:
-        raise Unavailable(f"{peer} did not begin to take a copy within {START_TIMEOUT:g} s") from error
+        raise Unavailable(f"{peer} did not start to receive the copy within {START_TIMEOUT:g} s") from error
     except grpc.aio.AioRpcError as error:
         raise _error_of_peer(error, peer) from error
 
@@ -356,7 +356,9 @@ async def _relay_to_rsync(
     try:
         while data := await end.read():
             yield CopyTransfer(data=data)
-        stopped = Unavailable(f"the sender stopped; the copy of the volume {start.volume} is as it was")
+        stopped = Unavailable(
+            f"the sending node stopped the transfer; the previous copy of the volume {start.volume} is unchanged"
+        )
         if feeding.done() and not feeding.result():
             raise stopped
         yield CopyTransfer(end=True)
@@ -397,13 +399,13 @@ class _ListAndPatchReader:
                 self.partial, self._patches = request.partial, request.patches
                 return
             yield request.versions
-        raise Unavailable("the sender stopped; the copy is as it was")
+        raise Unavailable("the sending node stopped the transfer; the previous copy is unchanged")
 
     async def patches(self) -> AsyncGenerator[FilePatch]:
         """Yields the patches, which follow the last chunk."""
         for _ in range(self._patches):
             if (request := await anext(self._requests, None)) is None:
-                raise Unavailable("the sender stopped; the copy is as it was")
+                raise Unavailable("the sending node stopped the transfer; the previous copy is unchanged")
             yield request.patch
 
 

@@ -45,7 +45,9 @@ class Leftover:
             differing = await in_own_thread(lambda: self._first_differing_piece(batch), READ_TIMEOUT)
             if differing is not None:
                 path = os.fsdecode(differing.path)
-                log.warning("%s is kept, because the volume %s has another %r", self.old, self.volume, path)
+                log.warning(
+                    "the old files in %s are kept, because %r differs in the volume %s", self.old, path, self.volume
+                )
                 break
             self._position = batch[-1]
             yield

@@ -203,10 +203,10 @@ class Comparison:
 
     @asynccontextmanager
     async def reading_during_freeze(self) -> AsyncIterator[None]:
-        """Reads the checksums of constantly changing parts of files before and after the block, while containers are
-        frozen.
+        """Reads the checksums of constantly changing parts of files, at the start and the end of the block.
 
-        The copy that is made in the block must match them. A failed read never fails the replication."""
+        Containers are frozen meanwhile, so the copy that is made in the block must match them. A failed read never fails
+        the replication."""
         self._frozen, self._freezes = {}, self._freezes + 1
         is_only = self._freezes == 1  # or it is not known which freeze the copy shows
         first = await self._read_within_time_limit(

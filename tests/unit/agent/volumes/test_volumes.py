@@ -512,7 +512,7 @@ async def test_only_a_volume_with_files_on_this_node_can_be_copied(host: FakeHos
     with pytest.raises(NotFound, match="there is no volume data on this node"):
         host.volumes.local_directory("data")
     await host.volumes.create(types.VolumeSpec(name="data", options={"type": "nfs", "device": ":/export"}))
-    with pytest.raises(FailedPrecondition, match="only mounts :/export, which is stored elsewhere"):
+    with pytest.raises(FailedPrecondition, match="are on :/export, which its driver options mount"):
         host.volumes.local_directory("data")
 
 

@@ -191,7 +191,7 @@ async def test_busy_files_alone_never_become_the_copy(
         await build(self, target)
 
     monkeypatch.setattr(capture.Capture, "build", lose_the_first_part)
-    with pytest.raises(AssertionError, match="the first part of the copy of the volume data is gone"):
+    with pytest.raises(AssertionError, match="the transfer of the volume data was interrupted"):
         await copy(copying, nullcontext)
     assert not copying.copies.all_metadata()
 
@@ -340,7 +340,7 @@ def kill_the_comparison(*_: object) -> None:
     [
         (kill_the_comparison, 600, "source cannot be copied: the process that compares its files was killed"),
         (lambda patch: patch.setattr(os, "pwrite", lambda *_: 1), 600, "the disk of .*/source is full"),
-        (lambda _: None, 0, "its last differences took longer than 0 s"),
+        (lambda _: None, 0, "copying its last changes took longer than 0 s"),
     ],
 )
 async def test_a_capture_that_fails_in_the_freeze_says_why(

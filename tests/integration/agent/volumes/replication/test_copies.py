@@ -152,16 +152,16 @@ async def test_an_interrupted_copy_leaves_the_complete_one_as_it_was(copying: Co
 
 async def test_only_the_primary_node_of_a_volume_may_send_a_copy_and_only_where_one_is_wanted(copying: Copying) -> None:
     copying.write("a", "x")
-    with pytest.raises(PermissionDenied, match="n3 is not where the volume data is used"):
+    with pytest.raises(PermissionDenied, match="does not know n3 as the primary node of data"):
         await copying.send(sender="n3")
     copying.volume.spec.name = "other"
-    with pytest.raises(PermissionDenied, match="holds no copy of the volume data"):
+    with pytest.raises(PermissionDenied, match="have not told node n2 to keep a copy of the volume data"):
         await copying.send()
     copying.volume.spec.name, copying.volume.home.generation = "data", 2
     with pytest.raises(PermissionDenied):
         await copying.send()
     copying.volume.ClearField("copies")
-    with pytest.raises(SwarmError, match="holds no copy of the volume data"):
+    with pytest.raises(SwarmError, match="have not told node n2 to keep a copy of the volume data"):
         await copying.send()
     assert not copying.copies.all_metadata()
 

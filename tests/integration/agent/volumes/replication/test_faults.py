@@ -195,7 +195,7 @@ FAULTS = {  # a pattern of the error → what is replaced
     "^node n2: the program `rsync` is not installed": [(rsync, "start_helper", without_rsync("--server"))],
     "^the program `rsync` is not installed": [(rsync, "start_helper", without_rsync("--blocking-io"))],
     "^node n2 ended the copy early": [(transfer, "receive", ending_early)],
-    "^node n2 did not begin to take a copy": [
+    "^node n2 did not start to receive the copy": [
         (transfer, "START_TIMEOUT", 0.05),
         (copies.CopyStore, "begin_pass", lambda *_: asyncio.Event().wait()),
     ],
@@ -263,7 +263,7 @@ async def test_a_sender_that_stops_before_its_patches_completes_no_copy(copying:
         yield CopyTransfer(versions=b"", partial=True, patches=1)
 
     start = CopyTransfer.Start(volume="data", contents_at=timestamp(NOW))
-    with pytest.raises(Unavailable, match="the sender stopped; the copy is as it was"):
+    with pytest.raises(Unavailable, match="the sending node stopped the transfer; the previous copy is unchanged"):
         _ = [response async for response in transfer.receive(copying.copies, start, requests())]
     assert not copying.copies.all_metadata()
     await copying.send()
@@ -284,7 +284,7 @@ async def test_containers_do_not_stay_frozen_for_a_slow_node(copying: Copying) -
 
     start, limits = CopyTransfer.Start(volume="data", generation=1), replace(copying.limits, max_frozen=600)
     made = await copy_round(start, copying.source, {"n2": copying.target()}, frozen, clock, limits=limits)
-    assert str(made.problems["n2"]) == "node n2 did not take the last differences within 600 s"
+    assert str(made.problems["n2"]) == "node n2 did not receive the last changes of the volume within 600 s"
     assert not copying.copies.all_metadata()
     await copying.send()
 

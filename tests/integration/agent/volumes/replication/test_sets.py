@@ -128,7 +128,7 @@ async def test_one_freeze_gives_one_moment_and_a_failed_volume_keeps_the_previou
                 await NodeCopiesStub(channel).Complete(CompleteCopiesRequest(set_round=pair.round, volumes=["rows"]))
         assert refusal.value.code() is grpc.StatusCode.PERMISSION_DENIED and pair.copied() == ["1", "1"]
         for name, set_round in (("files", pair.round), ("rows", "another")):
-            with pytest.raises(Unavailable, match=f"the new copy of the volume {name} is gone"):
+            with pytest.raises(Unavailable, match=f"the new copy of the volume {name} was discarded"):
                 await pair.service.copies.complete_together(CompleteCopiesRequest(set_round=set_round, volumes=[name]))
 
         await pair.copy()

@@ -275,7 +275,7 @@ async def test_contents_that_the_volume_has_left_take_no_writes_until_they_are_c
     await node.activate(volume(1, filled=True))
     (left,) = node.store.version_reports()
     assert volume_versions.is_left_behind(left) and left.successor.node_name == "w1"
-    with pytest.raises(FailedPrecondition, match="has newer contents than those on this node"):
+    with pytest.raises(FailedPrecondition, match="files of the volume data are outdated"):
         await node.store.provide(STANDALONE, DATA, None)
     await node.store.provide(STANDALONE, DATA, None, writes=False)
     await node.activate(volume(3, keeps_own=True, supersedes=[left.successor.term]))

@@ -292,7 +292,7 @@ async def test_a_move_that_was_given_up_sends_no_more(tmp_path: Path, monkeypatc
         pace = (await until(lambda: copy_round.call_args)).args[2]["n1"].pace
         await pace(10)
         data.home.next_node_id = ""
-        with pytest.raises(FailedPrecondition, match="the move was given up"):
+        with pytest.raises(FailedPrecondition, match="the move was cancelled"):
             await pace(10)
         assert primaries.volume_reports()[0].moved_bytes == 10
     finally:

@@ -24,7 +24,7 @@ from tests.support.volumes.copying import AUTHORITY
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
-KEPT = "is kept, because the volume data has another 'note'"
+KEPT = "are kept, because 'note' differs in the volume data"
 TABLE = os.urandom(5 * PIECE_BYTES)
 
 
