@@ -224,39 +224,61 @@ def _holders_after_reports(snapshot: Snapshot, variant: ImageVariant, now: float
                 yield ImageHolder(node_id=node.id, since=timestamp(now))
 
 
-def _adjust_holders(nodes: _HolderChooser, image: Image, variant: ImageVariant, now: float) -> float | None:  # noqa: C901
+def _adjust_holders(nodes: _HolderChooser, image: Image, variant: ImageVariant, now: float) -> float | None:
     """Adds and releases holders of the variant. Returns the wall-clock time of the next check, or None."""
     snapshot, wanted = nodes.snapshot, _wanted_holder_count(nodes.snapshot, image)
-    good = _usable_holders(snapshot, variant)[:wanted]
-    if len(good) == wanted:
-        settled_at = max(seconds_of(snapshot.nodes[each.node_id].status.since) for each in good) + SETTLE_DELAY
-        if len(variant.holders) > wanted and now < settled_at:
-            return settled_at
-        _set_holders(variant, good)
-        return None
+    usable = _usable_holders(snapshot, variant)[:wanted]
+    if len(usable) == wanted:
+        return _release_other_holders(snapshot, variant, usable, now)
     if image.expendable:  # a full node must not pass it on
         _set_holders(variant, [each for each in variant.holders if each.confirmed])
-        return None
-    if not catalog.live_holders(snapshot, variant):
-        if image.used:
-            for node in nodes.likely(image, _holder_ids(variant)):
-                if len(variant.holders) < MAX_HOLDERS:
-                    variant.holders.add(node_id=node.id, since=timestamp(now))
-        return None
+    elif catalog.live_holders(snapshot, variant):
+        return _add_holders(nodes, image, variant, wanted - len(usable), now)
+    elif image.used:
+        _ask_nodes_that_may_have_image(nodes, image, variant, now)
+    return None
 
-    def fetching() -> list[ImageHolder]:
-        waiting = (each for each in variant.holders if not each.confirmed and can_hold(snapshot.nodes[each.node_id]))
-        return [each for each in waiting if now < seconds_of(each.since) + FETCH_TIMEOUT]
 
-    for _ in range(wanted - len(good) - len(fetching())):
-        zones = {zone_of(snapshot.nodes[each.node_id]) for each in (*good, *fetching())}
+def _release_other_holders(
+    snapshot: Snapshot, variant: ImageVariant, kept: Sequence[ImageHolder], now: float
+) -> float | None:
+    """Releases all holders but `kept`, or returns when that is safe.
+
+    A node that has just come back may still report that it lost the image."""
+    settled_at = max(seconds_of(snapshot.nodes[each.node_id].status.since) for each in kept) + SETTLE_DELAY
+    if len(variant.holders) > len(kept) and now < settled_at:
+        return settled_at
+    _set_holders(variant, kept)
+    return None
+
+
+def _ask_nodes_that_may_have_image(nodes: _HolderChooser, image: Image, variant: ImageVariant, now: float) -> None:
+    """No holder can send the variant, so nodes that may have their own copy become unconfirmed holders."""
+    for node in nodes.likely(image, _holder_ids(variant)):
+        if len(variant.holders) < MAX_HOLDERS:
+            variant.holders.add(node_id=node.id, since=timestamp(now))
+
+
+def _add_holders(nodes: _HolderChooser, image: Image, variant: ImageVariant, missing: int, now: float) -> float | None:
+    """Adds holders until `missing` nodes fetch the variant. Returns when the first fetch times out, or None."""
+    snapshot, usable = nodes.snapshot, _usable_holders(nodes.snapshot, variant)
+    fetching = _fetching_holders(snapshot, variant, now)
+    for _ in range(missing - len(fetching)):
+        zones = {zone_of(snapshot.nodes[each.node_id]) for each in (*usable, *fetching)}
         if (best := nodes.best(image, _holder_ids(variant), zones)) is None:
             break
-        stalled = [each for each in variant.holders if not each.confirmed and each not in fetching()]
+        stalled = [each for each in variant.holders if not each.confirmed and each not in fetching]
         if stalled and len(variant.holders) >= MAX_HOLDERS:
             variant.holders.remove(stalled[0])
         variant.holders.add(node_id=best.id, since=timestamp(now))
-    return earliest(seconds_of(each.since) + FETCH_TIMEOUT for each in fetching())
+        fetching = _fetching_holders(snapshot, variant, now)
+    return earliest(seconds_of(each.since) + FETCH_TIMEOUT for each in fetching)
+
+
+def _fetching_holders(snapshot: Snapshot, variant: ImageVariant, now: float) -> list[ImageHolder]:
+    """The unconfirmed holders that can keep the variant, and that have not exceeded FETCH_TIMEOUT."""
+    waiting = (each for each in variant.holders if not each.confirmed and can_hold(snapshot.nodes[each.node_id]))
+    return [each for each in waiting if now < seconds_of(each.since) + FETCH_TIMEOUT]
 
 
 def _wanted_holder_count(snapshot: Snapshot, image: Image) -> int:
