@@ -140,14 +140,14 @@ class RootAuthority:
     def cross_sign(self, successor: RootAuthority, now: float) -> RootAuthority:
         """Cross-signs the successor, so that members that still trust only this CA accept its certificates.
 
-        The result issues certificates together with the cross-signed one. Raises InvalidArgument if the successor
-        cannot be the CA of a cluster.
+        The result is the successor, which adds the cross-signed certificate to each chain that it issues. Raises
+        InvalidArgument if the successor cannot be the CA of a cluster.
         """
         theirs = successor._certificate
-        _check_ca(theirs, now)
+        _check_usable_as_ca(theirs, now)
         if theirs.subject != self._certificate.subject and _path_length(self._certificate) == 0:
             raise InvalidArgument(
-                "the current CA allows no CA with another name below it; rotate once without --ca-cert, then with it"
+                "the current CA cannot sign a CA with another subject; rotate once without --ca-cert, then with it"
             )
         cross_signed = (
             x509.CertificateBuilder()
@@ -159,8 +159,8 @@ class RootAuthority:
             .not_valid_after(min(theirs.not_valid_after_utc, self._certificate.not_valid_after_utc))
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
             .add_extension(_key_usage(certificate_authority=True), critical=True)
-            .add_extension(_subject_key(theirs), critical=False)
-            .add_extension(_authority_key(self._certificate), critical=False)
+            .add_extension(_subject_key_identifier(theirs), critical=False)
+            .add_extension(_authority_key_identifier(self._certificate), critical=False)
             .sign(self._key, hashes.SHA256())
         )
         return RootAuthority(
@@ -179,7 +179,7 @@ class RootAuthority:
         now: float,
         validity: float = NODE_VALIDITY,
     ) -> bytes:
-        """Issues a node's certificate. See `issue`."""
+        """The node's new certificate and the CA's, in PEM. Raises InvalidArgument."""
         return self.issue(csr_pem, Subject.node(node_id, role), now=now, validity=validity)
 
     def issue(self, csr_pem: bytes, subject: Subject, *, now: float, validity: float = VALIDITY) -> bytes:
@@ -204,10 +204,10 @@ class RootAuthority:
         builder = (
             begin_certificate(owner, self._certificate.subject, public_key, now, until, is_ca=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-            .add_extension(_authority_key(self._certificate), critical=False)
+            .add_extension(_authority_key_identifier(self._certificate), critical=False)
         )
         if names:
-            alternatives = x509.SubjectAlternativeName([_general_name(alternative) for alternative in names])
+            alternatives = x509.SubjectAlternativeName([_alternative_name(alternative) for alternative in names])
             builder = builder.add_extension(alternatives, critical=False)
         certificate = builder.sign(self._key, hashes.SHA256())
         return certificate.public_bytes(serialization.Encoding.PEM) + self._cross_signed_pem + self.certificate_pem
@@ -275,12 +275,12 @@ def create_successor(
     return before.cross_sign(made, now)
 
 
-def _check_ca(certificate: x509.Certificate, now: float) -> None:
+def _check_usable_as_ca(certificate: x509.Certificate, now: float) -> None:
     """Raises InvalidArgument unless the certificate can sign others and is valid for at least another year."""
     try:
         usage = certificate.extensions.get_extension_for_class(x509.KeyUsage).value
         able = usage.key_cert_sign and certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
-        _subject_key(certificate)
+        _subject_key_identifier(certificate)
     except x509.ExtensionNotFound:
         able = False
     if not able:
@@ -289,20 +289,20 @@ def _check_ca(certificate: x509.Certificate, now: float) -> None:
             "identifier are needed"
         )
     if certificate.not_valid_after_utc < _utc(now + VALIDITY):
-        raise InvalidArgument("the CA certificate expires within a year; take one that lasts longer")
+        raise InvalidArgument("the CA certificate expires within a year; use one that is valid for longer")
 
 
 def _path_length(certificate: x509.Certificate) -> int | None:
     return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length
 
 
-def _subject_key(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier:
+def _subject_key_identifier(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier:
     return certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
 
 
-def _authority_key(certificate: x509.Certificate) -> x509.AuthorityKeyIdentifier:
+def _authority_key_identifier(certificate: x509.Certificate) -> x509.AuthorityKeyIdentifier:
     """The extension that identifies this CA's key in the certificates that it signs."""
-    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(_subject_key(certificate))
+    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(_subject_key_identifier(certificate))
 
 
 def public_key_of_request(csr_pem: bytes) -> CertificatePublicKeyTypes:
@@ -325,7 +325,7 @@ def public_key_of_request(csr_pem: bytes) -> CertificatePublicKeyTypes:
     )
 
 
-def _general_name(address: str) -> x509.GeneralName:
+def _alternative_name(address: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(address))
     except ValueError:

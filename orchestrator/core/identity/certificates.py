@@ -37,8 +37,8 @@ def record_certificate(cluster: types_pb2.Cluster, chain_pem: bytes, role: str, 
     kept = [each for each in cluster.certificates if seconds_of(each.expires_at) > now]
     if len(kept) >= MAX_CERTIFICATES:
         raise ResourceExhausted(
-            f"the swarm has {MAX_CERTIFICATES} certificates of users and servers that have not expired, which is the most; "
-            "`swarmctl swarm ca --rotate` ends them all"
+            f"the swarm has {MAX_CERTIFICATES} certificates of users and servers that have not expired, which is the limit; "
+            "`swarmctl swarm ca --rotate` invalidates them all"
         )
     peer = peer_from_certificate(chain_pem)
     issued = types_pb2.IssuedCertificate(
@@ -80,16 +80,16 @@ def revoke_certificates(cluster: types_pb2.Cluster, reference: str, now: float) 
 
 
 def check_may_save_snapshot(cluster: types_pb2.Cluster, peer: Peer) -> None:
-    """Raises PermissionDenied for an administrator unless the cluster allows it. A snapshot contains the CA's key."""
+    """Raises PermissionDenied for a remote administrator, unless the cluster allows it. A Raft snapshot has the CA's key."""
     if not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", cluster.spec)):
         raise PermissionDenied(
-            "a snapshot holds the key of the swarm's CA, so it is only saved on a manager's host; "
-            "`swarmctl swarm update --remote-snapshots` there allows it to administrators everywhere"
+            "a snapshot of the managers' state holds the key of the swarm's CA, so it can be saved only on a manager's host; "
+            "`swarmctl swarm update --remote-snapshots` there lets administrators save it from anywhere"
         )
 
 
 def check_may_allow_snapshots(before: types_pb2.ClusterSpec, after: types_pb2.ClusterSpec, peer: Peer) -> None:
-    """Raises PermissionDenied if a remote administrator tries to allow remote snapshots."""
+    """Raises PermissionDenied if a remote administrator tries to allow saving Raft snapshots remotely."""
     if after.remote_snapshots and not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", before)):
         raise PermissionDenied("remote_snapshots: this is only allowed on a manager's host; run the command there")
 

@@ -1,6 +1,6 @@
 """The manager's side of joining and certificate renewal: the services `Enrolment` and `Certificates`.
 
-Both run on the leader, and `api.forwarding.forwarder` forwards calls to it. The secret of a joining host
+Both services run on the leader, and `api.forwarding.forwarder` forwards calls to it. The secret of a joining host
 decides its role. A join makes one transaction. A host can safely retry it, because the same request finds the node that
 it created before. A renewal gives a node a certificate for its current role, which is how promotions and demotions reach it.
 
@@ -107,16 +107,16 @@ class EnrolmentService(EnrolmentServicer):
     async def Join(self, request: enrolment_pb2.JoinRequest, context: object) -> enrolment_pb2.JoinResponse:
         cluster = require_cluster(self.store.snapshot())
         role = role_of_secret(cluster, request.secret)
-        _check_request(request)
+        _check_join_request(request)
         if request.feature_level < OLDEST:
             raise agent_refusal(f'host "{request.hostname}"')
         # Sign first, so that a request that cannot be signed creates no node.
         node_id = self.ids()
-        chain = await self._sign(cluster, request.csr_pem, node_id, role)
-        node = await self._member(request, node_id, role)
+        chain = await self._sign_node_certificate(cluster, request.csr_pem, node_id, role)
+        node = await self._find_or_create_node(request, node_id, role)
         if node.id != node_id:  # a repeated request: the node already exists
-            chain = await self._sign(cluster, request.csr_pem, node.id, role)
-        return self._response(cluster, node.id, role, chain)
+            chain = await self._sign_node_certificate(cluster, request.csr_pem, node.id, role)
+        return self._join_response(cluster, node.id, role, chain)
 
     async def Rejoin(self, request: enrolment_pb2.RejoinRequest, context: object) -> enrolment_pb2.JoinResponse:
         if not request.secret:
@@ -125,18 +125,18 @@ class EnrolmentService(EnrolmentServicer):
         cluster = require_cluster(snapshot)
         token_role = role_of_secret(cluster, request.secret)
         node_id, role = authorize_rejoin(snapshot, request, token_role, self.live_managers(), self.clock.wall())
-        chain = await self._sign(cluster, request.csr_pem, node_id, role)
+        chain = await self._sign_node_certificate(cluster, request.csr_pem, node_id, role)
         detail = f"with the {'managers' if token_role == types_pb2.NODE_ROLE_MANAGER else 'workers'}' join token"
         await self.transactions.commit_audit_record(
             AuditRecord(type=ACCESS, action="node rejoin", target=node_id, detail=detail)
         )
         log.info("node %s rejoined with a token", node_id)
-        return self._response(cluster, node_id, role, chain)
+        return self._join_response(cluster, node_id, role, chain)
 
     async def _replace_premature_certificate(self, request: enrolment_pb2.RejoinRequest) -> enrolment_pb2.JoinResponse:
         """Replaces a node's certificate that is not valid yet with one that is valid from now.
 
-        The expiry stays, because this manager's clock may be the wrong one."""
+        The expiry does not change, because this manager's clock may be the wrong one."""
         await self.check_clock()
         snapshot, now = self.store.snapshot(), self.clock.wall()
         cluster, (old, role) = require_cluster(snapshot), authorize_tokenless_rejoin(snapshot, request, now)
@@ -147,9 +147,9 @@ class EnrolmentService(EnrolmentServicer):
         await self.transactions.commit_audit_record(
             AuditRecord(type=ACCESS, action="node rejoin", target=old.name, detail=detail)
         )
-        return self._response(cluster, old.name, role, chain)
+        return self._join_response(cluster, old.name, role, chain)
 
-    def _response(
+    def _join_response(
         self, cluster: types_pb2.Cluster, node_id: str, role: types_pb2.NodeRole.ValueType, chain: bytes
     ) -> enrolment_pb2.JoinResponse:
         return enrolment_pb2.JoinResponse(
@@ -162,14 +162,14 @@ class EnrolmentService(EnrolmentServicer):
             firewall=firewall_settings(cluster),
         )
 
-    async def _sign(
+    async def _sign_node_certificate(
         self, cluster: types_pb2.Cluster, csr_pem: bytes, node_id: str, role: types_pb2.NodeRole.ValueType
     ) -> bytes:
         await self.check_clock()
         now, validity = self.clock.wall(), node_validity(cluster)
         return await sign(cluster, csr_pem, Subject.node(node_id, role), now=now, validity=validity)
 
-    async def _member(
+    async def _find_or_create_node(
         self, request: enrolment_pb2.JoinRequest, node_id: str, role: types_pb2.NodeRole.ValueType
     ) -> types_pb2.Node:
         """The node for this request, which may have been created by an earlier attempt."""
@@ -196,7 +196,7 @@ class EnrolmentService(EnrolmentServicer):
                     log.info("host %s at %s joined as node %s", request.hostname, address, obj.id)
                 return obj
         raise InvalidArgument(
-            "request_id: this request made a node that was removed or has another role since; join again"
+            "request_id: the node that this request created was removed, or its role has changed; join again"
         )
 
 
@@ -225,7 +225,7 @@ class CertificatesService(CertificatesServicer):
         await self._check_clock()
         cluster = require_cluster(self._store.snapshot())
         if request.for_agent:
-            await self._note_own_certificate(caller)
+            await self._record_separate_agent_certificate(caller)
             role = types_pb2.NODE_ROLE_WORKER
         else:
             role = await self._apply_promotion(caller)
@@ -234,14 +234,18 @@ class CertificatesService(CertificatesServicer):
         record_renewal(caller, self._store.snapshot().nodes.name_of(node_id))
         return enrolment_pb2.RenewResponse(certificate_pem=chain, ca_pem=cluster.ca.certificate_pem, role=role)
 
-    async def _note_own_certificate(self, manager: Peer) -> None:
-        """Records that the agent of this manager has its own certificate, which must stay a worker's."""
+    async def _record_separate_agent_certificate(self, manager: Peer) -> None:
+        """Records that the manager process and the agent of this node have separate certificates, as with autolock.
+
+        The agent's certificate must then stay a worker's."""
 
         def decide(snapshot: Snapshot) -> Sequence[Change]:
-            node = copy_of(_member(snapshot, manager.name))
+            node = copy_of(_require_node(snapshot, manager.name))
             # It may have been demoted since the call began. On a worker, this record would block every promotion.
             if node.role != types_pb2.NODE_ROLE_MANAGER or not allowed(manager, Action.ACT_AS_MANAGER):
-                raise PermissionDenied(f"node {manager.name} is no manager; it renews its own certificate")
+                raise PermissionDenied(
+                    f"node {manager.name} is not a manager, so it cannot request a certificate for its agent"
+                )
             if node.manager.has_own_certificate:
                 return ()
             node.manager.has_own_certificate = True
@@ -253,11 +257,11 @@ class CertificatesService(CertificatesServicer):
         """The role for the node's next certificate. Records a promotion in the store.
 
         A demoted manager stays a manager until it has left Raft, and `manager.roles` then writes its new role.
-        Otherwise it would stop its manager process while it still counts for the quorum.
+        Otherwise it would stop its manager process while it is still part of the quorum.
         """
 
         def decide(snapshot: Snapshot) -> Sequence[Change]:
-            node = _member(snapshot, caller.name)
+            node = _require_node(snapshot, caller.name)
             promoted = node.spec.desired_role == types_pb2.NODE_ROLE_MANAGER != node.role
             if not promoted or keeps_worker_certificate(node):
                 return ()
@@ -267,11 +271,11 @@ class CertificatesService(CertificatesServicer):
             return caller.role is Role.WORKER and node.manager.has_own_certificate
 
         await self._transactions.update(decide)
-        node = _member(self._store.snapshot(), caller.name)
+        node = _require_node(self._store.snapshot(), caller.name)
         return types_pb2.NODE_ROLE_WORKER if keeps_worker_certificate(node) else node.role
 
 
-def _member(snapshot: Snapshot, node_id: str) -> types_pb2.Node:
+def _require_node(snapshot: Snapshot, node_id: str) -> types_pb2.Node:
     node = snapshot.nodes.get(node_id)
     if node is None:
         raise Unauthenticated(f"node {node_id} was removed from the swarm; let the host leave and join again")
@@ -292,7 +296,7 @@ def role_of_secret(cluster: types_pb2.Cluster, secret: str) -> types_pb2.NodeRol
     )
 
 
-def _check_request(request: enrolment_pb2.JoinRequest) -> None:
+def _check_join_request(request: enrolment_pb2.JoinRequest) -> None:
     if not request.request_id:
         raise InvalidArgument("request_id: an id that the host makes up is needed, so that it can repeat the request")
     if not 0 < len(request.hostname) <= MAX_HOSTNAME or not request.hostname.isprintable():

@@ -19,12 +19,12 @@ def check_join(snapshot: Snapshot, request: JoinRequest, role: types.NodeRole.Va
     """Raises FailedPrecondition or InvalidArgument if other nodes could not work with the host."""
     address = request.address
     if request.behind_nat:
-        _check_behind_nat(snapshot, request.hostname, split_advertised(address)[0], role)
+        _check_may_join_behind_nat(snapshot, request.hostname, split_advertised(address)[0], role)
         return
     check_reachable(snapshot, request.hostname, address)
     if request.local_address:
         _check_nat_address_unused(snapshot, request.hostname, split_advertised(address)[0])
-        _check_outside_overlays(snapshot, request.hostname, request.local_address)
+        _check_address_outside_overlay_subnets(snapshot, request.hostname, request.local_address)
     if request.data_path_address:
         check_data_path(snapshot, request.hostname, request.data_path_address)
 
@@ -39,7 +39,7 @@ def check_data_path(snapshot: Snapshot, hostname: str, address: str) -> None:
         )
 
 
-def _check_behind_nat(snapshot: Snapshot, hostname: str, address: str, role: types.NodeRole.ValueType) -> None:
+def _check_may_join_behind_nat(snapshot: Snapshot, hostname: str, address: str, role: types.NodeRole.ValueType) -> None:
     if role == types.NODE_ROLE_MANAGER:
         raise FailedPrecondition(
             f'host "{hostname}" cannot be a manager behind NAT, because all nodes must reach managers; join with the '
@@ -50,7 +50,7 @@ def _check_behind_nat(snapshot: Snapshot, hostname: str, address: str, role: typ
             f'host "{hostname}" can join from behind NAT only if the swarm is encrypted; run `swarmctl swarm update '
             "--encrypted` on a manager and repeat"
         )
-    _check_outside_overlays(snapshot, hostname, address)
+    _check_address_outside_overlay_subnets(snapshot, hostname, address)
 
 
 def _check_nat_address_unused(snapshot: Snapshot, hostname: str, address: str) -> None:
@@ -66,10 +66,10 @@ def _check_nat_address_unused(snapshot: Snapshot, hostname: str, address: str) -
             )
 
 
-def _check_outside_overlays(snapshot: Snapshot, hostname: str, address: str) -> None:
+def _check_address_outside_overlay_subnets(snapshot: Snapshot, hostname: str, address: str) -> None:
     if (network := network_containing(address, snapshot.networks)) is not None:
         raise FailedPrecondition(
             f'host "{hostname}" has the address {address}, which is inside {network.subnet or network.spec.subnet}, the '
-            f'subnet of network "{network.spec.name}": it would lose its way to its router; give the router another '
+            f'subnet of network "{network.spec.name}": it could no longer reach its router; give the router another '
             f"address range, or {other_subnet_advice(network)}"
         )

@@ -68,7 +68,7 @@ def use_mesh_address(node: types_pb2.Node) -> None:
 
 
 def check_reachable(snapshot: Snapshot, hostname: str, address: str, *, flag: str = "--advertise-addr") -> None:
-    """Checks that other hosts can reach a host that joins at `address` (see `join_changes`).
+    """Checks that other hosts can reach a host that joins at `address` (HOST or HOST:PORT).
 
     Raises InvalidArgument for a loopback address, unless all managers use one. Raises FailedPrecondition if the address
     is in an overlay's subnet, because every host would then look for it on its own bridge.
@@ -132,7 +132,7 @@ def new_node(
     address: str,
     availability: types_pb2.Availability.ValueType,
 ) -> types_pb2.Node:
-    """A node that has not connected yet. It uses its hostname as its name until a user changes it."""
+    """A node that has not connected yet. Its hostname is its name until a user changes it."""
     host, port = split_advertised(address)
     node = types_pb2.Node(
         id=node_id,
@@ -232,11 +232,11 @@ def bootstrap_objects(
         Create(types_pb2.Network(id=ids(), spec=ingress, encrypted=spec.encryption.enabled)),
         Create(types_pb2.Network(id=ids(), spec=default, encrypted=spec.encryption.enabled)),
     ]
-    _check_room(changes, node.description.address)
+    _check_default_networks_get_subnets(changes, node.description.address)
     return changes
 
 
-def _check_room(changes: list[Change], address: str) -> None:
+def _check_default_networks_get_subnets(changes: list[Change], address: str) -> None:
     """Runs the allocator on the first transaction. Raises InvalidArgument if it finds no subnets for the networks."""
     begun = Snapshot().with_changes(changes)
     allocated = begun.with_changes(step(begun, (), 0.0, Rotation()).changes)

@@ -1,4 +1,4 @@
-"""Creates and discards the credentials of the managers' monitoring port."""
+"""Creates and discards the credentials of the port on which managers serve metrics to Prometheus."""
 
 import hmac
 import secrets

@@ -1,7 +1,8 @@
 """Remembers which nodes are meant by the host names in the placement constraints of the proxies. Pure.
 
-Proxies get the TLS keys of all sites, and a host chooses its own name. So a name is resolved only once: when its
-constraint is stored, or when an old swarm is migrated. After that, renaming a host changes nothing.
+Proxies are the nodes that serve HTTPS. They get the TLS keys of all sites, and a host chooses its own name. So a name
+is resolved only once: when its constraint is stored, or when an old swarm is migrated. After that, renaming a host
+changes nothing.
 
 A host that joins under such a name has shown a join token. It becomes the proxy if the name means no node. Otherwise it
 waits as a *successor*, until an administrator has removed the nodes that the name meant.

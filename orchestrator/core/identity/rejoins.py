@@ -24,7 +24,7 @@ from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, NODE_STATE_R
 from orchestrator.core.identity.membership import require_cluster
 from orchestrator.core.store import Snapshot
 
-_NEEDS_MORE = "it needs the token of `swarmctl swarm join-token manager`, which you should rotate afterwards"
+_USE_MANAGER_TOKEN = "it needs the token of `swarmctl swarm join-token manager`, which you should rotate afterwards"
 
 
 def authorize_rejoin(
@@ -46,15 +46,15 @@ def authorize_rejoin(
         )
     if token_role != NODE_ROLE_MANAGER:
         if NODE_ROLE_MANAGER in (node.role, node.spec.desired_role):
-            raise PermissionDenied(f"node {node.id} is a manager; {_NEEDS_MORE}")
+            raise PermissionDenied(f"node {node.id} is a manager; {_USE_MANAGER_TOKEN}")
         is_newest = peer.expires_at >= seconds_of(node.description.certificate_expires_at)
         ca_pem = require_cluster(snapshot).ca.certificate_pem
         if not (is_newest and is_signed_by_holder(request.csr_pem, request.signature, request.certificate_pem, ca_pem)):
             raise PermissionDenied(
                 f"this host cannot prove that it is node {node.id}, because the CA or that node's key was replaced; "
-                f"{_NEEDS_MORE}"
+                f"{_USE_MANAGER_TOKEN}"
             )
-    if node.id in live_managers or _has_session(node, peer, now):
+    if node.id in live_managers or _is_connected_to_managers(node, peer, now):
         raise PermissionDenied(
             f"node {node.id} is alive, so no host can rejoin as that node; "
             "if this is its host, repeat the command when `swarmctl node ls` shows it as down"
@@ -76,12 +76,15 @@ def authorize_tokenless_rejoin(
         or not (peer.is_node and peer.is_premature(now))
         or not is_signed_by_holder(request.csr_pem, request.signature, request.certificate_pem, ca_pem)
     ):
-        raise Unauthenticated("without a join token, only a member whose certificate is not valid yet gets a new one")
+        raise Unauthenticated(
+            "without a join token, only a node whose certificate is not valid yet can rejoin; "
+            "`swarmctl swarm join-token` on a manager prints a token"
+        )
     return peer, node.role if peer.role is Role.MANAGER else NODE_ROLE_WORKER
 
 
-def _has_session(node: Node, peer: Peer, now: float) -> bool:
-    """Whether a process with this kind of certificate is connected to the managers as the node.
+def _is_connected_to_managers(node: Node, peer: Peer, now: float) -> bool:
+    """Whether the process that `peer` claims to be, the node's agent or its manager, has a session with the managers.
 
     The node's state alone does not show that: after the whole swarm was off, all nodes are still marked as ready. So a
     node whose newest certificate has expired has no session."""

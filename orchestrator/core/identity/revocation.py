@@ -5,7 +5,7 @@ node is accepted for a short time after its certificate was issued. A removed no
 list of revoked nodes until all its certificates have expired.
 
 A demoted manager gets only a worker's rights at once. Its old certificate would otherwise still let it act for other
-nodes and take part in the log.
+nodes and take part in Raft.
 """
 
 from swarm.basics.clock import seconds_of
@@ -34,7 +34,7 @@ def is_revoked(snapshot: Snapshot, peer: Peer, now: float) -> bool:
 
 
 def check_history(snapshot: Snapshot, peer: Peer) -> None:
-    """Raises HistoryCut if `peer` is a manager that a recovery or a restored snapshot removed."""
+    """Raises HistoryCut if `peer` is a manager that was removed by a recovery, or by restoring a Raft snapshot."""
     cluster = snapshot.cluster
     if cluster is None or peer.name in snapshot.nodes:
         return
@@ -68,7 +68,8 @@ def is_demoted(snapshot: Snapshot, peer: Peer, now: float, *, leading: bool = Fa
 def revoke(cluster: types_pb2.Cluster, node_id: str, now: float, *, epoch: int = 0) -> None:
     """Adds a node to the revoked nodes of `cluster`, and removes nodes whose certificates have expired.
 
-    `cluster` must be a copy, because it is modified. `epoch` is the new epoch if a recovery or restore removes it.
+    `cluster` must be a copy, because it is modified. Each recovery or restore of the swarm begins a new *epoch*. If one
+    of these removes the node, `epoch` is that number.
     """
     validity = longest_validity(cluster)
     kept = [

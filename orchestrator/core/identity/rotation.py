@@ -13,7 +13,7 @@ a new session, which shows the managers which CA signed it.
 A node that is down delays the last step until it returns, is removed, or its certificate has expired. Pure except for
 `RotationKeeper`.
 
-Distributing the new CA first would take two rounds, and lock out nodes that miss the first.
+If the new CA were distributed before it signs, a node that misses the distribution would be locked out.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ from orchestrator.core.store import Decision, Snapshot, Store, Transactions, Upd
 log = logging.getLogger(__name__)
 
 MAX_NAMED = 10  # nodes that are named as waiting
-MAX_SUCCESSIONS = 5
+MAX_SUCCESSIONS = 5  # past rotations that a user's client can catch up with
 RETRY = 1.0  # seconds to wait after a failed write
 
 
@@ -128,11 +128,11 @@ class RotationKeeper:
                 now = self.clock.wall()
                 decision = step(self.store.snapshot(), now, self.new_secret)
                 if decision.changes:
-                    await self._end(decision)
+                    await self._commit_end_of_rotation(decision)
                     continue
                 await watch.next_within(None if decision.wake_at is None else decision.wake_at - now)
 
-    async def _end(self, decision: Decision) -> None:
+    async def _commit_end_of_rotation(self, decision: Decision) -> None:
         try:
             await self.transactions.commit(decision.changes)
             log.info("the rotation of the CA is complete: the former one is not trusted any more")

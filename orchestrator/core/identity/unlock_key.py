@@ -24,7 +24,7 @@ def parse(text: str) -> bytes:
         key = b""
     if not word.startswith(PREFIX) or len(key) != KEY_BYTES:
         raise InvalidArgument(
-            f"this is no unlock key: one begins with {PREFIX} and has {len(text_of(bytes(KEY_BYTES)))} characters; "
+            f"this is not an unlock key, which begins with {PREFIX} and has {len(text_of(bytes(KEY_BYTES)))} characters; "
             "`swarmctl swarm unlock-key` on another manager prints it"
         )
     return key

@@ -1,4 +1,6 @@
-"""Looks up the swarm's own images. Pure.
+"""Looks up the swarm's own images, which are stored on nodes instead of in a registry. Pure.
+
+An image has one *variant* for each platform. A *holder* is a node that keeps a variant for the swarm.
 
 The id of an `Image` is the digest that services pin: the image id if it has one platform, else the digest of its index.
 
@@ -28,7 +30,7 @@ def default_registry(snapshot: Snapshot) -> str:
 
 
 def can_publish_names(snapshot: Snapshot) -> bool:
-    """Whether names without a registry can mean the swarm's own images. They cannot if it has a default registry."""
+    """Whether names without a registry can mean the swarm's own images. A default registry rules that out."""
     cluster = snapshot.cluster
     return cluster is not None and not cluster.spec.default_registry
 
@@ -61,10 +63,10 @@ def by_digest(snapshot: Snapshot, digest: str) -> Image | None:
 
 
 def in_repository(snapshot: Snapshot, reference: str, digest: str) -> Image | None:
-    """Like `by_digest`, but the image must belong to the repository of `reference`.
+    """The image with this digest or image id, but only if it belongs to the repository of `reference`.
 
-    It does if it has a name in that repository, or if a revision or release uses it under such a name. Teams get images
-    only in this way, so knowing a digest gives them nothing."""
+    The image must have a name in that repository, or a revision or release must use it under such a name. Teams get
+    images only in this way, so knowing a digest gives them nothing."""
     images, repository = table(snapshot), repository_of(reference)
     for image in filter(None, (images.get(digest), *images.with_variant(digest))):
         if any(repository_of(name) == repository for name in all_names(snapshot, image)):
@@ -73,24 +75,28 @@ def in_repository(snapshot: Snapshot, reference: str, digest: str) -> Image | No
 
 
 def index_document(snapshot: Snapshot, digest: str) -> bytes:
-    """The index with this digest. Empty if there is none."""
+    """The JSON of the multi-platform index with this digest. Empty if there is none."""
     image = table(snapshot).get(digest)
     return b"" if image is None else image.index
 
 
 def holders_of(snapshot: Snapshot, digest: str) -> list[Node]:
     """The nodes that can send the image with this id now. For an index: the nodes with any of its variants."""
-    found = {node.id: node for variant in _variants(snapshot, digest) for node in live_holders(snapshot, variant)}
+    found = {
+        node.id: node for variant in _variants_with_digest(snapshot, digest) for node in live_holders(snapshot, variant)
+    }
     return list(found.values())
 
 
 def is_chosen_holder(snapshot: Snapshot, node_id: str, digest: str) -> bool:
     """Whether the node was chosen to keep the image with this id or digest."""
-    return any(holder.node_id == node_id for variant in _variants(snapshot, digest) for holder in variant.holders)
+    return any(
+        holder.node_id == node_id for variant in _variants_with_digest(snapshot, digest) for holder in variant.holders
+    )
 
 
 def live_holders(snapshot: Snapshot, variant: ImageVariant) -> list[Node]:
-    """The holders that confirmed their copy and can send it."""
+    """The ready nodes that have confirmed that they store this variant."""
     nodes = (snapshot.nodes.get(holder.node_id) for holder in variant.holders if holder.confirmed)
     return [node for node in nodes if node is not None and can_send(node)]
 
@@ -154,14 +160,14 @@ def is_only_for_rollbacks(snapshot: Snapshot, image: Image) -> bool:
 
 def name_in_use(snapshot: Snapshot, image: Image) -> str:
     """The name under which a revision or a release uses the image. Empty if none does."""
-    references = map(split_reference, _references(snapshot, image))
+    references = map(split_reference, _names_in_revisions_and_releases(snapshot, image))
     return min((each.swarm_name or each.tagged for each in references), default="")
 
 
 def images_only_on(snapshot: Snapshot, node_ids: Set[str]) -> list[tuple[str, str]]:
     """The name and the id of each image that would lose the last copy of a platform without these nodes.
 
-    Expendable images, which are unused builds of deployments, are left out."""
+    Images that deployments have built and no longer use (`Image.expendable`) are left out."""
     found = set()
     for image in (each for node_id in node_ids for each in table(snapshot).held_by(node_id) if not each.expendable):
         holders = ({each.node_id for each in variant.holders if each.confirmed} for variant in image.variants)
@@ -173,10 +179,10 @@ def images_only_on(snapshot: Snapshot, node_ids: Set[str]) -> list[tuple[str, st
 
 def all_names(snapshot: Snapshot, image: Image) -> list[str]:
     """The image's own names, and the names under which revisions and releases use it."""
-    return [*(each.name for each in image.names), *_references(snapshot, image)]
+    return [*(each.name for each in image.names), *_names_in_revisions_and_releases(snapshot, image)]
 
 
-def _references(snapshot: Snapshot, image: Image) -> list[str]:
+def _names_in_revisions_and_releases(snapshot: Snapshot, image: Image) -> list[str]:
     containers = (each for revision in revisions_of(snapshot, image) for each in image_users(revision.spec.task))
     references = [each.image for each in containers if each.image_in_swarm and each.image_digest in digests_of(image)]
     for digest in digests_of(image):
@@ -185,7 +191,7 @@ def _references(snapshot: Snapshot, image: Image) -> list[str]:
     return references
 
 
-def _variants(snapshot: Snapshot, digest: str) -> list[ImageVariant]:
+def _variants_with_digest(snapshot: Snapshot, digest: str) -> list[ImageVariant]:
     images = table(snapshot)
     if (image := images.get(digest)) is not None and image.index:
         return list(image.variants)

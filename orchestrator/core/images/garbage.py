@@ -4,8 +4,8 @@ An image is *expendable* if only deployments named it, and nothing needs it any 
 if there are too many, or if they are too old; `holders` makes that change. An image that did not change gets a name
 from each deployment, and loses the oldest names when it is next published (`publishing`).
 
-After the upgrade that brings these limits, the swarm delays its clean-up, and the garbage stays. It may then fill only
-half of what the store allows, so that deployments keep working however long the delay lasts.
+A swarm that was upgraded from a release without these limits delays its first clean-up. Meanwhile, higher limits apply.
+They are half of what the store allows, so that deployments keep working however long the delay lasts.
 """
 
 import math
@@ -19,7 +19,8 @@ from orchestrator.core.images import catalog
 from orchestrator.core.store import Snapshot
 
 KEPT_EXPENDABLE, EXPENDABLE_AGE = 50, 7 * 86400.0  # images, and seconds
-KEPT_NAMES = 100  # that deployments gave one image
+KEPT_NAMES = 100  # of the names that deployments gave one image
+# The limits while the clean-up is delayed.
 MOST_EXPENDABLE, MOST_NAMES = 5_000, 500  # half of `publishing.MAX_IMAGES` and of `publishing.MAX_NAMES`
 
 
@@ -30,17 +31,19 @@ class Garbage(NamedTuple):
 
 def garbage_beyond_limits(snapshot: Snapshot, now: float) -> Garbage:
     """The images and names that exceed the limits at the wall-clock time `now`, even if the clean-up is delayed."""
-    images = _expendable_beyond(snapshot, KEPT_EXPENDABLE, EXPENDABLE_AGE, now)
+    images = _expendable_images_over_limits(snapshot, KEPT_EXPENDABLE, EXPENDABLE_AGE, now)
     going = {image.id for image in images}
     staying = (image for image in catalog.table(snapshot) if image.id not in going)
-    return Garbage(images, sorted(name for image in staying for name in _names_beyond(snapshot, image, KEPT_NAMES)))
+    return Garbage(
+        images, sorted(name for image in staying for name in _deployed_names_over_limit(snapshot, image, KEPT_NAMES))
+    )
 
 
 def expired_images(snapshot: Snapshot, now: float) -> list[Image]:
-    """The expendable images that must go at the wall-clock time `now`, the oldest first."""
+    """The expendable images that lose their names at the wall-clock time `now`, the oldest first."""
     if delays_cleanup(snapshot.cluster):
-        return _expendable_beyond(snapshot, MOST_EXPENDABLE, math.inf, now)
-    return _expendable_beyond(snapshot, KEPT_EXPENDABLE, EXPENDABLE_AGE, now)
+        return _expendable_images_over_limits(snapshot, MOST_EXPENDABLE, math.inf, now)
+    return _expendable_images_over_limits(snapshot, KEPT_EXPENDABLE, EXPENDABLE_AGE, now)
 
 
 def expires_at(snapshot: Snapshot, image: Image) -> float | None:
@@ -50,10 +53,10 @@ def expires_at(snapshot: Snapshot, image: Image) -> float | None:
 
 def surplus_names(snapshot: Snapshot, image: Image) -> set[str]:
     """The oldest names that deployments gave the image, as far as they exceed the limit and no service uses them."""
-    return _names_beyond(snapshot, image, MOST_NAMES if delays_cleanup(snapshot.cluster) else KEPT_NAMES)
+    return _deployed_names_over_limit(snapshot, image, MOST_NAMES if delays_cleanup(snapshot.cluster) else KEPT_NAMES)
 
 
-def _expendable_beyond(snapshot: Snapshot, kept: int, age: float, now: float) -> list[Image]:
+def _expendable_images_over_limits(snapshot: Snapshot, kept: int, age: float, now: float) -> list[Image]:
     images = sorted(catalog.table(snapshot).expendable(), key=lambda image: (_expendable_since(image), image.id))
     surplus = len(images) - kept
     return [image for place, image in enumerate(images) if place < surplus or _expendable_since(image) + age <= now]
@@ -64,7 +67,7 @@ def _expendable_since(image: Image) -> float:
     return seconds_of(image.meta.updated_at)
 
 
-def _names_beyond(snapshot: Snapshot, image: Image, kept: int) -> set[str]:
+def _deployed_names_over_limit(snapshot: Snapshot, image: Image, kept: int) -> set[str]:
     """The names that deployments gave the image, except the newest `kept` ones and those that a service uses."""
     deployed = [each.name for each in image.names if each.HasField("last_build")]
     return {name for name in deployed[:-kept] if not catalog.services_using_name(snapshot, name)}

@@ -1,8 +1,9 @@
 """Chooses the nodes that keep the swarm's own images, and removes the images that have neither a name nor a use. Pure.
 
-A node that keeps an image is its *holder*. An image that is in use has `COPIES` holders, and so have its base images.
-An unused image with a name has one holder. A new holder fetches the image and confirms that. A holder is released only
-when enough others have confirmed. So a lost, drained or full node keeps its copy until then.
+An image has one *variant* for each platform. A node that keeps a variant is its *holder*. An image that is in use has
+`COPIES` holders, and so have its base images. An unused image with a name has one holder. A new holder fetches the
+image and confirms that. A holder is released only when enough others have confirmed. So a lost, drained or full node
+keeps its copy until then.
 
 An image becomes *expendable* if all its names came from deployments, and nothing needs it any more. It keeps its names
 and its holder, but the holder removes it if its disk fills. Expendable images lose their names if they exceed the
@@ -53,8 +54,8 @@ MAX_HOLDERS = 12  # of one variant, including those that have not confirmed
 FETCH_TIMEOUT = 120.0  # seconds after which one more node is asked; the slow one continues
 SETTLE_DELAY = 20.0  # seconds in which a node that came back reports the images that it lost
 REMOVAL_DELAY = 60.0  # seconds that an image stays without a name, for requests that have just resolved it
-MAX_EXPIRING = 100  # images in one round
-CANDIDATES = 20  # of each kind, for one choice
+MAX_EXPIRING = 100  # images in one step
+CANDIDATES = 20  # nodes with tasks, and other nodes, that one choice of a holder compares
 
 
 @dataclass
@@ -64,24 +65,26 @@ class ImageHolders:
     Call `touch` for every change of the store."""
 
     _touched: set[str] | None = None  # None: all images
-    _short: set[str] = field(default_factory=set)  # no further node could take them
-    _wakes: dict[str, float] = field(default_factory=dict)
+    _lacking_holders: set[str] = field(default_factory=set)  # the images that have too few usable holders
+    _next_check_at: dict[str, float] = field(default_factory=dict)
 
     def touch_all(self) -> None:
+        """Makes the next `step` check all images."""
         self._touched = None
 
     def touch(self, snapshot: Snapshot, change: ObjectChange) -> None:
+        """Makes the next `step` check the images that this change of the store may affect."""
         if self._touched is None:
             return
         images, obj = catalog.table(snapshot), change.old if change.new is None else change.new
         if isinstance(obj, Image):
             self._touched.update((obj.id,), obj.bases, change.old.bases if isinstance(change.old, Image) else ())
         elif isinstance(obj, ServiceRevision | Release):
-            for digest in (*_digests(change.old), *_digests(change.new)):
+            for digest in (*_image_digests_used_by(change.old), *_image_digests_used_by(change.new)):
                 self._touched.update(each.id for each in (images.get(digest), *images.with_variant(digest)) if each)
         elif isinstance(obj, Node) and images:
             if _holder_traits(change.old) != _holder_traits(change.new):
-                self._touched.update(self._short, (each.id for each in images.held_by(obj.id)))
+                self._touched.update(self._lacking_holders, (each.id for each in images.held_by(obj.id)))
             elif isinstance(change.old, Node) and change.old.description.images != obj.description.images:
                 reported = (images.with_variant(report.image_id) for report in obj.description.images)
                 self._touched.update(each.id for found in reported for each in found)
@@ -89,36 +92,37 @@ class ImageHolders:
             self._touched.update(each.id for each in images.expendable())
 
     def wake_at(self) -> float | None:
-        return earliest(self._wakes.values())
+        return earliest(self._next_check_at.values())
 
     def step(self, snapshot: Snapshot, now: float) -> list[Change]:
         """Decides which nodes hold the images that are due, and removes expired images.
 
         `now` is the wall-clock time. Call `touch_all` if the changes are not committed."""
         images = catalog.table(snapshot)
-        due = {*self._short, *self._wakes, *images.ids()} if self._touched is None else self._touched
-        due |= {id_ for id_, at in self._wakes.items() if at <= now}
+        due = {*self._lacking_holders, *self._next_check_at, *images.ids()} if self._touched is None else self._touched
+        due |= {id_ for id_, at in self._next_check_at.items() if at <= now}
         self._touched = set()
         nodes = _HolderChooser(snapshot)
         changes: list[Change] = []
         expired = {each.id for each in garbage.expired_images(snapshot, now)[:MAX_EXPIRING]} if due else set()
         for id_ in sorted(due | expired):
-            self._short.discard(id_)
-            self._wakes.pop(id_, None)
+            self._lacking_holders.discard(id_)
+            self._next_check_at.pop(id_, None)
             if (image := images.get(id_)) is not None:
-                decision = _decide(nodes, image, now, is_expired=id_ in expired)
+                decision = _decide_for_image(nodes, image, now, is_expired=id_ in expired)
                 changes += decision.changes
                 if decision.wake_at is not None:
-                    self._wakes[id_] = decision.wake_at
+                    self._next_check_at[id_] = decision.wake_at
                 if any(
                     len(_usable_holders(snapshot, variant)) < _wanted_holder_count(snapshot, image)
                     for variant in image.variants
                 ):
-                    self._short.add(id_)
+                    self._lacking_holders.add(id_)
         return changes
 
 
 def can_hold(node: Node | None) -> bool:
+    """Whether the node can keep images for the swarm: it is ready, is not drained, and its disk is not full."""
     return (
         node is not None
         and catalog.can_send(node)
@@ -136,32 +140,34 @@ def missing_holder_count(snapshot: Snapshot, image: Image, variant: ImageVariant
 
 
 class _HolderChooser:
-    """Finds new holders during one round. It ranks the nodes at most once."""
+    """Finds new holders during one `ImageHolders.step`, and ranks the nodes at most once."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self.snapshot = snapshot
 
     @cached_property
-    def _ranked(self) -> list[Node]:
+    def _nodes_by_image_count(self) -> list[Node]:
         images = catalog.table(self.snapshot)
         return sorted(filter(can_hold, self.snapshot.nodes), key=lambda node: (images.count_held_by(node.id), node.id))
 
-    def likely(self, image: Image, without: Collection[str]) -> list[Node]:
+    def nodes_that_may_have_image(self, image: Image, without: Collection[str]) -> list[Node]:
         """Nodes that may have the image already: those with its tasks, and the managers, where users build and restore."""
-        return self._some(chain(self._running(image), self.snapshot.nodes.managers()), without)
+        return self._first_candidates(chain(self._nodes_running_image(image), self.snapshot.nodes.managers()), without)
 
-    def best(self, image: Image, without: Collection[str], zones: Collection[str]) -> Node | None:
+    def choose_holder(self, image: Image, without: Collection[str], zones: Collection[str]) -> Node | None:
         """The best further holder of the image, or None. The nodes in `without` are excluded.
 
-        It prefers nodes outside `zones`, then nodes with tasks of the image, then nodes that hold few images."""
-        candidates = [*self._some(self._running(image), without), *self._some(iter(self._ranked), without)]
+        Nodes outside `zones` come first, then nodes with tasks of the image, then nodes that hold few images."""
+        ranked = self._nodes_by_image_count
+        candidates = self._first_candidates(self._nodes_running_image(image), without)
+        candidates += self._first_candidates(iter(ranked), without)
         best = min(candidates, key=lambda node: bool(zone_of(node)) and zone_of(node) in zones, default=None)
-        for place, node in enumerate(self._ranked[: CANDIDATES + len(without)]):
+        for place, node in enumerate(ranked[: CANDIDATES + len(without)]):
             if node is best:
-                self._ranked.append(self._ranked.pop(place))  # so that the next image of this round goes elsewhere
+                ranked.append(ranked.pop(place))  # so that the next image of this step goes elsewhere
         return best
 
-    def _running(self, image: Image) -> Iterator[Node]:
+    def _nodes_running_image(self, image: Image) -> Iterator[Node]:
         revisions = catalog.revisions_of(self.snapshot, image)
         ids = {revision.id for revision in revisions}
         found = {
@@ -173,12 +179,12 @@ class _HolderChooser:
         return filter(None, map(self.snapshot.nodes.get, sorted(found)))
 
     @staticmethod
-    def _some(nodes: Iterator[Node], without: Collection[str]) -> list[Node]:
+    def _first_candidates(nodes: Iterator[Node], without: Collection[str]) -> list[Node]:
         fitting = (node for node in nodes if node.id not in without and can_hold(node))
         return list({node.id: node for node in islice(fitting, CANDIDATES)}.values())
 
 
-def _decide(nodes: _HolderChooser, stored: Image, now: float, *, is_expired: bool) -> Decision:
+def _decide_for_image(nodes: _HolderChooser, stored: Image, now: float, *, is_expired: bool) -> Decision:
     image = copy_of(stored)
     image.used = catalog.is_used(nodes.snapshot, image)
     for variant in image.variants:
@@ -254,7 +260,7 @@ def _release_other_holders(
 
 def _ask_nodes_that_may_have_image(nodes: _HolderChooser, image: Image, variant: ImageVariant, now: float) -> None:
     """No holder can send the variant, so nodes that may have their own copy become unconfirmed holders."""
-    for node in nodes.likely(image, _holder_ids(variant)):
+    for node in nodes.nodes_that_may_have_image(image, _holder_ids(variant)):
         if len(variant.holders) < MAX_HOLDERS:
             variant.holders.add(node_id=node.id, since=timestamp(now))
 
@@ -265,7 +271,7 @@ def _add_holders(nodes: _HolderChooser, image: Image, variant: ImageVariant, mis
     fetching = _fetching_holders(snapshot, variant, now)
     for _ in range(missing - len(fetching)):
         zones = {zone_of(snapshot.nodes[each.node_id]) for each in (*usable, *fetching)}
-        if (best := nodes.best(image, _holder_ids(variant), zones)) is None:
+        if (best := nodes.choose_holder(image, _holder_ids(variant), zones)) is None:
             break
         stalled = [each for each in variant.holders if not each.confirmed and each not in fetching]
         if stalled and len(variant.holders) >= MAX_HOLDERS:
@@ -286,6 +292,7 @@ def _wanted_holder_count(snapshot: Snapshot, image: Image) -> int:
 
 
 def _usable_holders(snapshot: Snapshot, variant: ImageVariant) -> list[ImageHolder]:
+    """The holders that have confirmed their copy, and whose nodes can go on keeping it."""
     return [each for each in variant.holders if each.confirmed and can_hold(snapshot.nodes.get(each.node_id))]
 
 
@@ -299,7 +306,7 @@ def _set_holders(variant: ImageVariant, holders: Sequence[ImageHolder]) -> None:
     variant.MergeFrom(kept)
 
 
-def _digests(obj: object) -> list[str]:
+def _image_digests_used_by(obj: object) -> list[str]:
     if isinstance(obj, Release):
         return [image.digest for image in obj.images]
     return [each.image_digest for each in image_users(obj.spec.task)] if isinstance(obj, ServiceRevision) else []

@@ -1,4 +1,7 @@
-"""Decides what changes when a name is given to one of the swarm's own images, or removed. Pure."""
+"""Decides what changes when one of the swarm's own images gets a name (is *published*), or loses one. Pure.
+
+An image has one *variant* for each platform. A *holder* is a node that keeps a variant for the swarm.
+"""
 
 import json
 from collections.abc import Collection, Sequence
@@ -16,13 +19,15 @@ from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 
 MAX_IMAGES = 10_000
 MAX_NAMES = 1_000  # of one image
-MAX_VARIANTS = 16
+MAX_VARIANTS = 16  # of one image
 
 
 def checked_names(snapshot: Snapshot, references: Sequence[str]) -> list[str]:
     """The references as NAME:TAG. Raises InvalidArgument, and FailedPrecondition if the swarm cannot publish them."""
     if references and not catalog.can_publish_names(snapshot):
-        raise FailedPrecondition("names without a registry mean the swarm's default registry; push the image there")
+        raise FailedPrecondition(
+            "this swarm has a default registry, so it does not store images itself; push the image to that registry"
+        )
     for reference in references:
         if not swarm_name(reference) or parse_image_reference(reference).digest:
             raise InvalidArgument(
@@ -38,7 +43,7 @@ def image_of(variants: Sequence[ImageVariant]) -> Image:
     by_platform = {show_platform(variant.platform): variant for variant in variants}
     if len(by_platform) < len(variants):
         platforms = ", ".join(show_platform(variant.platform) for variant in variants)
-        raise InvalidArgument(f"an image has one variant for each platform, and these are for {platforms}")
+        raise InvalidArgument(f"an image can have each platform only once, but its parts are for {platforms}")
     ordered = [by_platform[platform] for platform in sorted(by_platform)]
     if len(ordered) == 1:
         return Image(id=ordered[0].image_id, variants=ordered)
@@ -55,7 +60,7 @@ def image_of(variants: Sequence[ImageVariant]) -> Image:
 
 
 def base_digests(snapshot: Snapshot, image_ids: Collection[str]) -> list[str]:
-    """The digests of the swarm's images that have these variants, for `Image.bases`."""
+    """The digests of the swarm's images that contain one of these image ids. A build stores them as `Image.bases`."""
     return sorted({image.id for id_ in image_ids for image in catalog.table(snapshot).with_variant(id_)})
 
 
@@ -96,7 +101,7 @@ def publish(
 
 
 def publish_build(snapshot: Snapshot, offered: Image, names: Sequence[str], inputs: str, now: float) -> list[Change]:
-    """Like `publish`, but keeps an available image that another node has built from the same `inputs`.
+    """The changes that publish a build. The name keeps an available image that another node built from the same `inputs`.
 
     Each node has its own build cache. Without this, a deploy through another node would restart all services."""
     if not inputs or not names:

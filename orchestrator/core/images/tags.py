@@ -1,9 +1,11 @@
 """Decides what to do when a tag of a stack's image points to a new digest in its registry. Pure.
 
+A *source* is the setting that makes a stack follow its images. The leader polls their tags, and releases new digests.
+
 A digest gets at most one release. If that fails, or the services no longer run the digest afterwards, it is never
 released again. A digest's age counts from when the leader first saw it, because publishers choose the dates in images.
 
-A failed rehearsal has changed nothing, so `source sync` repeats it.
+A *rehearsal* tries a release on a clone of the stack. If it fails, nothing has changed, so `source sync` repeats it.
 """
 
 from collections.abc import Callable, Mapping
@@ -18,7 +20,7 @@ from swarm.v1.types_pb2 import Service
 
 from orchestrator.core.store import Snapshot
 
-KEPT_FAILED = 500
+KEPT_FAILED = 500  # digests
 MAX_ERROR = 500  # characters
 _FAILURES = (stacks.RELEASE_STATE_FAILED, stacks.RELEASE_STATE_ROLLED_BACK)
 
@@ -61,7 +63,7 @@ def note_poll(
     del status.images[:]
     for name, services in services_by_followed_tag(snapshot, source.spec).items():
         if (digest := polled.get(name)) is None:
-            continue  # the service has got this image since the poll
+            continue  # the service began to use this image after the poll
         image = known.get(name, FollowedImage(name=name))
         running = {service.spec.task.container.image_digest for service in services}
         request = request_of(image.request)
@@ -78,15 +80,15 @@ def note_poll(
         else:
             if digest != image.digest:
                 image = FollowedImage(name=name, digest=digest, seen_at=timestamp(now))
-            image.state = _state(source, image, running, now)
+            image.state = _state_of_polled_image(source, image, running, now)
             image.error = release.error[:MAX_ERROR] if image.release and image.state == FollowedImage.FAILED else ""
             if image.request and image.state == FollowedImage.AVAILABLE:
-                _copy_stage(image, request, now)
+                _set_state_from_request(image, request, now)
         status.images.append(image)
 
 
-def _copy_stage(image: FollowedImage, request: StackRequest, now: float) -> None:
-    """Sets the state of a polled image from the stack's request to release its digest, while that has made no release.
+def _set_state_from_request(image: FollowedImage, request: StackRequest, now: float) -> None:
+    """Marks a polled image as RELEASING if the request to release its digest waits, and as REFUSED if it has failed.
 
     The image stays AVAILABLE if the request was superseded, or is due for a retry."""
     is_due = request.HasField("retry_at") and seconds_of(request.retry_at) <= now
@@ -96,7 +98,9 @@ def _copy_stage(image: FollowedImage, request: StackRequest, now: float) -> None
         image.state, image.error = FollowedImage.REFUSED, request.detail[:MAX_ERROR]
 
 
-def _state(source: Source, image: FollowedImage, running: set[str], now: float) -> FollowedImage.State.ValueType:
+def _state_of_polled_image(
+    source: Source, image: FollowedImage, running: set[str], now: float
+) -> FollowedImage.State.ValueType:
     if running == {image.digest}:
         return FollowedImage.CURRENT
     if image.digest in source.status.failed_digests:

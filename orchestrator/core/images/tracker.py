@@ -1,10 +1,10 @@
 """Decides where each node gets an image: from which peer, from the registry, or not yet. Pure; the time is passed in.
 
-A node that has fetched an image becomes a holder, so the number of holders multiplies in each round. While no holder is
+Here, a *holder* is any node that has the image. Each transfer adds one, so their number grows exponentially. While no holder is
 known, a few nodes download the image from its registry and the others wait.
 
-Nothing here is stored. Nodes repeat their whole state in each request, so a new leader learns it within one period. A pull or
-a transfer is forgotten if its node stays silent.
+Nothing here is stored. Nodes repeat their whole state in each request, so a new leader learns it within one *period*,
+the time between two requests. A pull from the registry or a transfer from a holder is forgotten if its node stays silent.
 
 Workers may send false reports. So one node can occupy only one of the pulls, and only some of a holder's uploads. If a
 node reports that a holder has failed, only that node stops using the holder.
@@ -19,7 +19,7 @@ from swarm.v1.image_peers_pb2 import LocateImageRequest as Request
 
 MAX_PULLS = 3  # nodes that download one image from its registry at the same time
 MAX_UPLOADS = 3  # of one holder, for all images together
-MAX_UPLOADS_TO_ONE = 2
+MAX_UPLOADS_TO_ONE = 2  # of one holder to one node
 MAX_COMPLAINTS = 3  # a holder that failed this many nodes is only a last resort
 MAX_FAILED_PEERS = 5  # then a node prefers the registry
 STALL_TIMEOUT = 10.0  # seconds after which another node replaces one whose registry does not answer
@@ -42,22 +42,22 @@ class Advice(NamedTuple):
     peer_id: str = ""
     pull: bool = False
     needs_holders: bool = False  # the registry does not help, and the node has tried all known holders
-    exhausted: bool = False  # besides, it has nothing to wait for
+    exhausted: bool = False  # also, no pull is running that it could wait for
 
 
 @dataclass
-class _Pull:
+class _RegistryPull:
     since: float
     until: float
     stalled_since: float = math.inf
 
 
 @dataclass
-class _Image:
+class _ImageDistribution:
     asked_at: float
-    holders: dict[str, set[str]] = field(default_factory=dict)  # with the nodes that each has failed; newest last
-    pulls: dict[str, _Pull] = field(default_factory=dict)
-    peers: dict[str, str] = field(default_factory=dict)  # of each receiver
+    holders: dict[str, set[str]] = field(default_factory=dict)  # → the nodes that report it as failed; newest last
+    pulls: dict[str, _RegistryPull] = field(default_factory=dict)
+    peers: dict[str, str] = field(default_factory=dict)  # receiver → the holder that sends to it
     askers: set[str] = field(default_factory=set)
 
 
@@ -74,14 +74,14 @@ class Tracker:
     def __init__(self, can_send: Callable[[str], bool], began: float = -math.inf) -> None:
         self._began = began
         self._can_send = can_send
-        self._images: dict[Key, _Image] = {}
+        self._images: dict[Key, _ImageDistribution] = {}
         self._uploads: dict[str, dict[tuple[str, Key], float]] = {}  # holder → (receiver, image) → until when
 
     def knows(self, key: Key) -> bool:
         return key in self._images
 
     def add_holders(self, key: Key, node_ids: Iterable[str], now: float) -> None:
-        holders = self._image(key, now).holders
+        holders = self._distribution_of(key, now).holders
         for node_id in node_ids:
             holders.setdefault(node_id, set())
 
@@ -95,8 +95,8 @@ class Tracker:
         """Records the node's state, and returns where it should get the image next.
 
         `own` is set for the swarm's own images, which are in no registry."""
-        image, until = self._image(key, now), now + SILENT_PERIODS * period
-        self._record(key, node_id, request, now, until)
+        image, until = self._distribution_of(key, now), now + SILENT_PERIODS * period
+        self._record_node_state(key, node_id, request, now, until)
         if request.outcome or request.peer_id:
             return Advice()
         pull = image.pulls.get(node_id)
@@ -111,23 +111,23 @@ class Tracker:
         active = [each for each in image.pulls.values() if now < min(each.until, each.stalled_since + STALL_TIMEOUT)]
         # A node that waited under the previous leader waits on, until the others have reported to this one.
         settled = not request.repeated or now >= self._began + SETTLING_PERIODS * period
-        may_pull = not last_resort and settled and len(active) < _allowed_pulls(active, now)
+        may_pull = not last_resort and settled and len(active) < _max_concurrent_pulls(active, now)
         if may_pull and (not holders or len(request.failed_peers) >= MAX_FAILED_PEERS):
-            image.pulls[node_id] = _Pull(now, until)
+            image.pulls[node_id] = _RegistryPull(now, until)
             return Advice(pull=True)
         if holders:
-            peer_id = self._least_busy(image, holders, node_id, now)
+            peer_id = self._least_busy_holder(image, holders, node_id, now)
             if peer_id:
                 self._begin_transfer(key, node_id, peer_id, until)
             return Advice(peer_id=peer_id)
         return Advice(needs_holders=last_resort, exhausted=last_resort and settled and pull is None and not active)
 
-    def _image(self, key: Key, now: float) -> _Image:
-        image = self._images.setdefault(key, _Image(now))
+    def _distribution_of(self, key: Key, now: float) -> _ImageDistribution:
+        image = self._images.setdefault(key, _ImageDistribution(now))
         image.asked_at = now
         return image
 
-    def _record(self, key: Key, node_id: str, request: Request, now: float, until: float) -> None:
+    def _record_node_state(self, key: Key, node_id: str, request: Request, now: float, until: float) -> None:
         image = self._images[key]
         self._end_transfer(key, node_id)
         if request.outcome == Request.OUTCOME_STORED:
@@ -138,7 +138,7 @@ class Tracker:
             if len(failed := image.holders.get(holder, set())) < MAX_COMPLAINTS:
                 failed.add(node_id)
         if request.peer_id and not request.outcome and self._can_send(request.peer_id):
-            if node_id not in image.askers:  # the previous leader named this holder; a liar invents at most one
+            if node_id not in image.askers:  # the previous leader named this holder; a false report adds at most one
                 image.holders.setdefault(request.peer_id, set())
             if not request.unpacking:
                 self._begin_transfer(key, node_id, request.peer_id, until)
@@ -146,12 +146,14 @@ class Tracker:
         if request.outcome or request.pull not in (Request.PULL_RUNNING, Request.PULL_STALLED):
             image.pulls.pop(node_id, None)
             return
-        pull = image.pulls.setdefault(node_id, _Pull(now, until))
+        pull = image.pulls.setdefault(node_id, _RegistryPull(now, until))
         pull.until = until
         pull.stalled_since = min(pull.stalled_since, now) if request.pull == Request.PULL_STALLED else math.inf
 
-    def _least_busy(self, image: _Image, holders: Iterable[str], receiver: str, now: float) -> str:
-        """The holder with the fewest complaints, and then the fewest uploads. Empty if none can take another upload."""
+    def _least_busy_holder(self, image: _ImageDistribution, holders: Iterable[str], receiver: str, now: float) -> str:
+        """The holder that the fewest nodes report as failed, and then the one with the fewest uploads.
+
+        Empty if none can take another upload."""
         best, best_rank = "", (math.inf, math.inf)
         for holder in holders:
             receivers = [each for (each, _), until in self._uploads.get(holder, {}).items() if now < until]
@@ -173,7 +175,7 @@ class Tracker:
                 del self._uploads[holder]
 
 
-def _allowed_pulls(active: Iterable[_Pull], now: float) -> int:
+def _max_concurrent_pulls(active: Iterable[_RegistryPull], now: float) -> int:
     """How many pulls may run at once.
 
     A pull can hang without its node noticing, so the limit grows with the oldest pull's age."""

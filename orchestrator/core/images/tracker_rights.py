@@ -24,7 +24,7 @@ from orchestrator.core.store import Snapshot
 
 
 def may_fetch_image(snapshot: Snapshot, node: Node, digest: str, *, permitted: bool) -> bool:
-    """Whether the node may fetch the image. It may fetch the images of its tasks, and those that it must keep.
+    """Whether the node may fetch the image. A node may fetch the images of its tasks, and those that it must keep.
 
     A manager may fetch all of the swarm's own images. So may a `permitted` worker, which pulls or builds for an
     administrator."""

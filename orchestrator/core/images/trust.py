@@ -1,7 +1,8 @@
 """Decides from the stored verifications whether an image may start to run. Pure, so it needs no registry.
 
-A trust rule applies only to the images that a change adds to a service or plugin. Services may still scale and fail
-over with the images that they run already.
+A *trust rule* says who must have signed the images of a registry or repository. A *verification* is the result of
+checking one image's signatures. A rule applies only to the images that a change adds to a service or plugin. Services
+may still scale and fail over with the images that they run already.
 """
 
 from collections.abc import Iterable, Iterator
@@ -21,13 +22,16 @@ from orchestrator.core.store.states import is_live
 
 
 class ImageUse(NamedTuple):
+    """An image that a service or plugin runs."""
+
     image: str
     digest: str = ""
     in_swarm: bool = False
-    service_id: str = ""  # whose login opens the registry
+    service_id: str = ""  # the service whose registry login is used for the verification
 
     @property
     def is_verifiable(self) -> bool:
+        """Whether the image can have signatures: it comes from a registry, and is pinned to a digest."""
         return bool(self.digest) and not self.in_swarm
 
 
@@ -52,7 +56,7 @@ def id_of(snapshot: Snapshot, use: ImageUse) -> str:
 
 
 def violations(snapshot: Snapshot, uses: Iterable[ImageUse]) -> Iterator[tuple[ImageUse, TrustRuleSpec, Verification]]:
-    """The images that have no stored verification that satisfies their trust rule, each with rule and verification."""
+    """Yields each image that is not known to be signed as its trust rule demands, with that rule and what is known."""
     if not has_rules(snapshot):
         return
     for use in dict.fromkeys(uses):

@@ -18,7 +18,7 @@ from orchestrator.core.volumes.homes import is_lost
 
 
 def check_secret(snapshot: Snapshot, plan: types.BackupPlan) -> None:
-    """Raises NotFound or InvalidArgument unless the plan's secret has all that its target needs."""
+    """Raises NotFound or InvalidArgument unless the plan's secret has the credentials that its backup target needs."""
     if plan.target:
         secret = repository(snapshot, plan).secret
         credentials(plan, secret)
@@ -39,10 +39,11 @@ def _backup_subject_using(snapshot: Snapshot, secret: str) -> Subject | None:
 def check_swarm_plan(snapshot: Snapshot, old: types.ClusterSpec, new: types.ClusterSpec, peer: Peer) -> None:
     """Checks a change of the swarm's own backups.
 
-    Only a caller who may save snapshots may say where they go. Raises PermissionDenied, NotFound, InvalidArgument."""
+    These backups contain the CA's key, so only a caller who may export that key may say where they go. Raises
+    PermissionDenied, NotFound, InvalidArgument."""
     if new.HasField("backups") and new.backups != old.backups:
         if not allowed(peer, Action.EXPORT_CA_KEY, ActionTarget("cluster", old)):
-            raise PermissionDenied("backups: a snapshot holds the key of the swarm's CA; run this on a manager's host")
+            raise PermissionDenied("backups: they contain the key of the swarm's CA, so run this on a manager's host")
         check_plan(new.backups)
         check_secret(snapshot, new.backups)
 
@@ -50,13 +51,14 @@ def check_swarm_plan(snapshot: Snapshot, old: types.ClusterSpec, new: types.Clus
 def check_secret_removal(snapshot: Snapshot, secret: types.Secret) -> None:
     """Raises InUse if backups need the secret."""
     if subject := _backup_subject_using(snapshot, secret.spec.name):
-        raise InUse(
-            f'secret "{secret.spec.name}" is used by backups; end them first: {_update_command(subject)} --backup-to none'
-        )
+        command = f"{_command_to_update_plan(subject)} --backup-to none"
+        raise InUse(f'secret "{secret.spec.name}" is used by backups; turn them off first: {command}')
 
 
 def check_secret_update(snapshot: Snapshot, old: types.FileSpec, new: types.FileSpec) -> None:
-    """Refuses content that would lock the swarm out of its backups. Raises InvalidArgument, FailedPrecondition."""
+    """Refuses a secret's new content if it would lock the swarm out of its backups.
+
+    Raises InvalidArgument, FailedPrecondition."""
     if _backup_subject_using(snapshot, old.name) and is_text(old.data):
         check_encoding(old.name, new.data)
     for subject in backup_subjects(snapshot):
@@ -69,15 +71,15 @@ def check_secret_update(snapshot: Snapshot, old: types.FileSpec, new: types.File
         except InvalidArgument:
             continue  # the new content repairs the secret
         if set(before) - set(after) and status.HasField("contents_at") and WRONG_PASSWORD not in status.problem:
-            quotes = "Its quotes, spaces and comment must stay too. " if len(before) > 1 else ""
+            quotes = "The quotes, spaces and comment in that line must stay too. " if len(before) > 1 else ""
             raise FailedPrecondition(
-                f'secret "{old.name}" keeps its content: another RESTIC_PASSWORD cannot open the backups in {plan.target}. '
-                f"{quotes}To change it, run `restic key add` on each repository, create another secret, and then: "
-                f"{_update_command(subject)} --backup-secret SECRET"
+                f'secret "{old.name}" cannot change: another RESTIC_PASSWORD cannot open the backups in {plan.target}. '
+                f"{quotes}To change the password, run `restic key add` on each repository, create another secret, and then: "
+                f"{_command_to_update_plan(subject)} --backup-secret SECRET"
             )
 
 
-def _update_command(subject: Subject) -> str:
+def _command_to_update_plan(subject: Subject) -> str:
     return (
         f"swarmctl volume update {quote(subject.spec.name)}"
         if isinstance(subject, types.Volume)
@@ -90,7 +92,7 @@ def volume_with_backups(snapshot: Snapshot, name: str) -> types.Volume:
     volume = snapshot.table(kinds.VOLUME).by_name(name)
     if volume is None or not volume.spec.backups.target:
         raise FailedPrecondition(
-            f'volume "{name}" has no place for backups; name one: swarmctl volume '
+            f'volume "{name}" has no backup target; set one: swarmctl volume '
             f"{'create' if volume is None else 'update'} --backup-to TARGET --backup-secret SECRET {name}"
         )
     return volume
@@ -109,6 +111,6 @@ def record_rewind(snapshot: Snapshot, name: str, rewind: types.Rewind) -> list[C
     """The change that records that the volume was restored from a backup. Raises FailedPrecondition."""
     changed = copy_of(volume_with_backups(snapshot, name))
     changed.rewind.CopyFrom(rewind)
-    if node := snapshot.nodes.get(changed.home.node_id):  # it has read the repository, so that has not stayed behind
+    if node := snapshot.nodes.get(changed.home.node_id):  # the restore shows that this node has the repository
         changed.backup.node_id, changed.backup.node_name = node.id, node_name(node)
     return [Update(changed)]

@@ -1,4 +1,4 @@
-"""Checks the requests that turn encryption on or off, and keeps the mesh's UDP ports free."""
+"""Checks the requests that turn encryption on or off, and keeps the UDP ports of WireGuard free."""
 
 from collections.abc import Iterable
 
@@ -14,15 +14,19 @@ from orchestrator.core.store.tables import node_name
 
 
 def check_encryption_change(snapshot: Snapshot, before: ClusterSpec, after: ClusterSpec) -> None:
-    """Raises FailedPrecondition if the change would cut nodes off, or if the mesh's ports are in use."""
+    """Raises FailedPrecondition if the change would cut nodes off, or if WireGuard's ports are in use."""
     if after.encryption.enabled and not before.encryption.enabled:
-        _check_ports_free(snapshot, "the swarm")
+        _check_wireguard_ports_free(snapshot, "the swarm")
     is_turned_off = before.encryption.enabled and not after.encryption.enabled
-    if is_turned_off and (names := _names(node for node in snapshot.nodes if node.behind_nat)):
+    if is_turned_off and (names := _listed_node_names(node for node in snapshot.nodes if node.behind_nat)):
         raise FailedPrecondition(
             f"encryption cannot be turned off, because nodes behind NAT need it ({names}); remove them first"
         )
-    if is_turned_off and len(snapshot.nodes) > 1 and (names := _names(filter(has_ipv6_tunnel, snapshot.nodes))):
+    if (
+        is_turned_off
+        and len(snapshot.nodes) > 1
+        and (names := _listed_node_names(filter(has_ipv6_tunnel, snapshot.nodes)))
+    ):
         raise FailedPrecondition(
             f"encryption cannot be turned off, because overlay networks need it on nodes with IPv6 addresses ({names}); "
             "leave it on, or join these nodes again with IPv4 addresses"
@@ -32,10 +36,10 @@ def check_encryption_change(snapshot: Snapshot, before: ClusterSpec, after: Clus
 def check_encrypted_network(snapshot: Snapshot, spec: NetworkSpec) -> None:
     """Raises FailedPrecondition if a new network asks for encryption and the swarm cannot provide it."""
     if asks_for_encryption(spec):
-        _check_ports_free(snapshot, f'network "{spec.name}"')
+        _check_wireguard_ports_free(snapshot, f'network "{spec.name}"')
 
 
-def _check_ports_free(snapshot: Snapshot, what: str) -> None:
+def _check_wireguard_ports_free(snapshot: Snapshot, what: str) -> None:
     data_path_port = snapshot.cluster.spec.data_path_port if snapshot.cluster is not None else 0
     if data_path_port in WIREGUARD_PORTS:
         raise FailedPrecondition(
@@ -50,5 +54,5 @@ def _check_ports_free(snapshot: Snapshot, what: str) -> None:
             )
 
 
-def _names(nodes: Iterable[Node]) -> str:
+def _listed_node_names(nodes: Iterable[Node]) -> str:
     return some_of(sorted(map(node_name, nodes)))

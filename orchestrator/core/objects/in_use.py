@@ -36,7 +36,8 @@ def check_removable(snapshot: Snapshot, what: str, uses: Uses, stack: str = "") 
     """Raises InUse if a service uses the object, or an unfinished update or release may return to a spec that uses it.
 
     `stack` is the stack that owns the object. Its own releases do not prevent the removal, because they can create the
-    object again. While one of them prunes, neither do the unfinished updates of its services."""
+    object again. While a release removes what the stack no longer has (`--prune`), the unfinished updates of the
+    stack's services do not prevent it either."""
     check_unused(snapshot, what, uses)
     is_pruned = any(release.pruning for release in snapshot.releases.named(stack))
     for service in snapshot.services:
@@ -49,7 +50,11 @@ def check_removable(snapshot: Snapshot, what: str, uses: Uses, stack: str = "") 
             )
     for release in snapshot.releases:
         is_open = not (has_outcome(release) or release.HasField("rehearsal"))
-        if is_open and release.stack != stack and any(map(uses, _specs_of(snapshot, release))):
+        if (
+            is_open
+            and release.stack != stack
+            and any(map(uses, _specs_of_release_and_rollback_target(snapshot, release)))
+        ):
             raise InUse(
                 f'{what} is used by stack "{release.stack}", whose unfinished release {release.number} needs it or may '
                 "roll back to it; repeat when that release has finished"
@@ -78,8 +83,8 @@ def _is_updating(snapshot: Snapshot, service: types.Service) -> bool:
     return any(requires_new_tasks(snapshot.revisions[service.revision_id], each) for each in older)
 
 
-def _specs_of(snapshot: Snapshot, release: Release) -> Iterator[types.ServiceSpec]:
-    """The service specs of the release, and of the last release that served before it.
+def _specs_of_release_and_rollback_target(snapshot: Snapshot, release: Release) -> Iterator[types.ServiceSpec]:
+    """The service specs of the release, and of the last earlier release whose tasks all came up.
 
     These specs refer to objects by name, and may lack the ids."""
     earlier = [each for each in snapshot.releases.of_stack(release.stack) if each.number < release.number]

@@ -25,27 +25,29 @@ def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSo
         raise AlreadyExists(f'network "{spec.name}" exists already; choose another name')
     ingress = snapshot.networks.ingress() if spec.ingress else None
     if ingress is not None:
-        raise AlreadyExists(f'network "{ingress.spec.name}" is the ingress network already; there can be one only')
+        raise AlreadyExists(
+            f'network "{ingress.spec.name}" is the ingress network already, and a swarm has only one; remove it first'
+        )
     check_encrypted_network(snapshot, spec)
     if spec.subnet:
         subnet = parse_subnet("subnet", spec.subnet)
         if (within := first_node_in_subnet(subnet, snapshot.nodes)) is not None:
             node, address = within
             raise InvalidArgument(
-                f'subnet: network "{spec.name}": {spec.subnet} has the address {address} of node '
-                f'"{node_name(node)}" in it, which could not be reached any more; choose another, or none to have one chosen'
+                f'subnet: network "{spec.name}": {spec.subnet} contains the address {address} of node '
+                f'"{node_name(node)}", which would become unreachable; choose another subnet, or let the swarm choose'
             )
         for hidden, nodes in networks_of(() if spec.internal else snapshot.nodes).items():
             if hidden.overlaps(subnet) and not is_summary(hidden):
                 raise InvalidArgument(
                     f'subnet: network "{spec.name}": {spec.subnet} would hide {hidden}, a network of node '
-                    f'"{node_name(nodes[0])}"; choose another, or none to have one chosen'
+                    f'"{node_name(nodes[0])}"; choose another subnet, or let the swarm choose'
                 )
         other = overlapping(subnet, snapshot.networks)
         if other is not None:
             raise AlreadyExists(
                 f'network "{spec.name}": subnet {spec.subnet} overlaps with {other.subnet or other.spec.subnet} of network '
-                f'"{other.spec.name}"; choose another, or none to have one chosen'
+                f'"{other.spec.name}"; choose another subnet, or let the swarm choose'
             )
     return [Create(types_pb2.Network(id=ids(), spec=spec, encrypted=is_encrypted(snapshot.cluster, spec)))]
 
@@ -83,7 +85,7 @@ def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: boo
     return [Remove(kinds.NETWORK, network.id)]
 
 
-class _StillLeaving(InUse):
+class _TasksStillStopping(InUse):
     """The network cannot be removed yet, only because stopping tasks on live nodes are still attached to it."""
 
 
@@ -97,7 +99,7 @@ def _check_no_tasks_attached(snapshot: Snapshot, network: types_pb2.Network) -> 
                 "is down; repeat when the node is back, or remove the node first"
             )
     if tasks:
-        raise _StillLeaving(
+        raise _TasksStillStopping(
             f'network "{name}": tasks of service "{tasks[0].service_name}" are still leaving it; repeat in a moment'
         )
 
@@ -106,7 +108,7 @@ def seconds_until_removable(snapshot: Snapshot, network: types_pb2.Network) -> f
     """Seconds that the network's last tasks may take to stop. 0 if it has none, or if something else prevents its removal."""
     try:
         remove_network(snapshot, network)
-    except _StillLeaving:
+    except _TasksStillStopping:
         revisions = (snapshot.revisions.get(task.revision_id) for task in snapshot.tasks.on_network(network.id))
         return stop_timeout(each.spec.task.container for each in revisions if each)
     except InUse, FailedPrecondition:

@@ -1,4 +1,4 @@
-"""Decides the changes for creating, updating and removing the objects of all kinds that have no calls of their own.
+"""Decides the changes for creating, updating and removing the objects of all kinds that have no API calls of their own.
 
 `PLAIN` lists these kinds and the additional checks for each.
 """
@@ -39,8 +39,8 @@ from orchestrator.validation.teams import check_team_name, check_team_spec
 from orchestrator.validation.users import check_user_name
 
 
-def _accept(*_: Any) -> None:
-    """Checks nothing."""
+def _check_nothing(*_: Any) -> None:
+    """The default for a check that a kind does not need."""
 
 
 def _check_name(name: str) -> None:
@@ -56,13 +56,12 @@ def _check_secret_removal(snapshot: Snapshot, secret: Any) -> None:
     backups.check_secret_removal(snapshot, secret)
     name = secret.spec.name
     if snapshot.cluster is not None and name == snapshot.cluster.spec.console.certificate.name:
-        raise InUse(f'secret "{name}" is the certificate of the console; end that first: {ENABLE}')
+        raise InUse(f'secret "{name}" is the certificate of the console; first set up the console without it: {ENABLE}')
     if snapshot.cluster is not None and name == snapshot.cluster.spec.acme.dns_secret:
-        raise InUse(
-            f"""secret "{name}" is used for wildcards; end that first: swarmctl swarm update --acme-dns-secret ''"""
-        )
+        command = "swarmctl swarm update --acme-dns-secret ''"
+        raise InUse(f'secret "{name}" is used for wildcard certificates; unset it first: {command}')
     if snapshot.cluster is not None and name == snapshot.cluster.spec.proxy.address_secret:
-        advice = "end that first: swarmctl swarm update --proxy-address-secret ''"
+        advice = "unset it first: swarmctl swarm update --proxy-address-secret ''"
         raise InUse(f'secret "{name}" is used for the floating address; {advice}')
 
 
@@ -71,11 +70,11 @@ class Checks:
     """The checks for one kind, in addition to those of labels. Each raises a SwarmError."""
 
     name: Callable[[str], None] = _check_name
-    spec: Callable[[Any], None] = _accept  # takes the spec of a request
-    creation: Callable[[Snapshot, Any], None] = _accept  # takes the spec of a new object
-    completion: Callable[[Snapshot, Any], None] = _accept  # takes a new object, and fills in fields outside its spec
-    update: Callable[[Snapshot, Any, Any], None] = _accept  # takes the stored spec and the new one
-    removal: Callable[[Snapshot, Any], None] = _accept  # takes the object to remove
+    spec: Callable[[Any], None] = _check_nothing  # takes the spec of a request
+    creation: Callable[[Snapshot, Any], None] = _check_nothing  # takes the spec of a new object
+    completion: Callable[[Snapshot, Any], None] = _check_nothing  # fills in a new object's fields outside its spec
+    update: Callable[[Snapshot, Any, Any], None] = _check_nothing  # takes the stored spec and the new one
+    removal: Callable[[Snapshot, Any], None] = _check_nothing  # takes the object to remove
     dependents: Callable[[Snapshot, Any], Sequence[Any]] = lambda *_: ()  # the objects that are removed with it
     filters: Mapping[str, Callable[[Any, str], bool]] = field(default_factory=dict)  # in addition to id, name and label
 
@@ -183,11 +182,12 @@ def update_on_request(
 def removal_warnings(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Iterator[str]:
     if STACK_LABEL not in obj.spec.labels:  # the releases of a stack keep its own objects
         yield from blocked_rollback_warnings(
-            snapshot, f'{kind.name} "{obj.spec.name}"', _usage_test(snapshot, kind, obj)
+            snapshot, f'{kind.name} "{obj.spec.name}"', _make_usage_test(snapshot, kind, obj)
         )
 
 
-def _usage_test(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Uses:
+def _make_usage_test(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> Uses:
+    """A function that says whether a service's spec uses any version of the object."""
     keys = {(kind, version.id) for version in snapshot.table(kind).versions(obj.spec.name)}
 
     def uses(spec: ServiceSpec) -> bool:
@@ -201,7 +201,7 @@ def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]
     """Removes all versions of an object, and the objects that depend on it.
 
     Raises InUse, and what the kind's `removal` check raises."""
-    versions, uses = snapshot.table(kind).versions(obj.spec.name), _usage_test(snapshot, kind, obj)
+    versions, uses = snapshot.table(kind).versions(obj.spec.name), _make_usage_test(snapshot, kind, obj)
     check_removable(snapshot, f'{kind.name} "{obj.spec.name}"', uses, obj.spec.labels.get(STACK_LABEL, ""))
     PLAIN[kind].removal(snapshot, obj)
     return [Remove(*kinds.key_of(each)) for each in (*versions, *PLAIN[kind].dependents(snapshot, obj))]
@@ -210,7 +210,7 @@ def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]
 def remove_on_request(snapshot: Snapshot, kind: Kind[Any], obj: Any, *, force: bool) -> list[Change]:
     """The changes for a user's request to remove an object.
 
-    Without `force`, a user from an identity provider is only locked out. After a removal, the next login would create
+    Without `force`, a user from an identity provider is only disabled. After a removal, the next login would create
     that user again."""
     if isinstance(obj, User) and obj.HasField("account") and not force:
         return lock_out(snapshot, obj)

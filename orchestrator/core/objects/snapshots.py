@@ -1,6 +1,6 @@
-"""Decides when a stack's volumes need snapshots before an irreversible (one-way) release, and on which nodes. Pure.
+"""Decides which volume snapshots a stack needs before an irreversible (one-way) release, and on which nodes. Pure.
 
-A release asks for the snapshots as its last step before it changes the services. `backups.release_snapshots` takes
+A release asks for the volume snapshots as its last step before it changes the services. `backups.release_snapshots` takes
 them, or ends the release.
 """
 
@@ -23,15 +23,16 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.usage import holders_of, tasks_using
 
 
-class SnapshotPlan(NamedTuple):
+class VolumeSnapshotPlan(NamedTuple):
     requests: dict[str, CloneVolumesRequest]  # by the id of the node
     warnings: list[str]
 
 
 def ask_for_snapshots(release: Release, now: float) -> bool:
-    """Notes in a one-way `release` that it needs snapshots of its volumes. Returns whether it must wait for them."""
+    """Notes in a one-way `release` that it needs volume snapshots. Returns whether it must wait for them."""
     if release.one_way and not release.restores and not release.HasField("snapshots"):
-        release.snapshots.at.seconds = int(now) - 1  # a new database's own snapshot may get the name of this second
+        # A new database's own volume snapshot may get the name of the current second.
+        release.snapshots.at.seconds = int(now) - 1
     return are_snapshots_due(release)
 
 
@@ -39,10 +40,10 @@ def are_snapshots_due(release: Release) -> bool:
     return release.state == RELEASE_STATE_PENDING and release.HasField("snapshots") and not release.snapshots.are_taken
 
 
-def plan_snapshots(snapshot: Snapshot, release: Release) -> SnapshotPlan:
-    """Decides which volumes the nodes snapshot before a release.
+def plan_snapshots(snapshot: Snapshot, release: Release) -> VolumeSnapshotPlan:
+    """Decides which volume snapshots each node takes before a release.
 
-    Raises SwarmError if a node cannot take its snapshots. Volumes without files on any node need none."""
+    Raises SwarmError if a node cannot take its volume snapshots. Volumes without files on any node need none."""
     running = [each.spec for each in snapshot.services if each.spec.labels.get(STACK_LABEL) == release.stack]
     specs = [*running, *release.contents.services]
     skipped = {
@@ -52,8 +53,8 @@ def plan_snapshots(snapshot: Snapshot, release: Release) -> SnapshotPlan:
     volumes = dict(each for spec in writers for each in _written_volumes(snapshot, spec))
     requests: dict[str, CloneVolumesRequest] = {}
     for volume in sorted(name for name, is_local in volumes.items() if is_local):
-        for node in _nodes_to_snapshot(snapshot, volume):
-            _check_node(node, volume)
+        for node in _nodes_with_current_files(snapshot, volume):
+            _check_node_is_ready(node, volume)
             request = requests.setdefault(node.id, CloneVolumesRequest(stack=release.stack, are_snapshots=True))
             request.volumes.add(source=volume, name=superseded_volume(volume, release.snapshots.at.seconds))
     for request in requests.values():
@@ -64,7 +65,7 @@ def plan_snapshots(snapshot: Snapshot, release: Release) -> SnapshotPlan:
     elsewhere = {name for name, is_local in volumes.items() if not is_local}.union(*map(written_paths, writers))
     if elsewhere:
         warnings.append(f"there is no snapshot of {some_of(sorted(elsewhere))}; only local volumes get one")
-    return SnapshotPlan(requests, warnings)
+    return VolumeSnapshotPlan(requests, warnings)
 
 
 def _written_volumes(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[tuple[str, bool]]:
@@ -79,7 +80,7 @@ def _written_volumes(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[tu
             yield name, is_directory(mount.volume.spec, declared.spec)
 
 
-def _nodes_to_snapshot(snapshot: Snapshot, volume: str) -> list[types.Node]:
+def _nodes_with_current_files(snapshot: Snapshot, volume: str) -> list[types.Node]:
     """The nodes that have the current files of the volume, or run a task that uses it.
 
     A node may run a task before it has reported the volume."""
@@ -91,6 +92,6 @@ def _nodes_to_snapshot(snapshot: Snapshot, volume: str) -> list[types.Node]:
     return [snapshot.nodes[id_] for id_ in sorted(ids)]
 
 
-def _check_node(node: types.Node, volume: str) -> None:
+def _check_node_is_ready(node: types.Node, volume: str) -> None:
     if node.status.state != types.NODE_STATE_READY:
-        raise Unavailable(f'node "{node_name(node)}" has the volume {volume}, and is down')
+        raise Unavailable(f'node "{node_name(node)}" is down, so it cannot take a snapshot of the volume {volume}')

@@ -17,23 +17,25 @@ def set_team(snapshot: Snapshot, source: Source) -> None:
 def check_new(snapshot: Snapshot, spec: SourceSpec) -> None:
     team_id = owner_id(snapshot, spec.name)
     if sum(each.team_id == team_id for each in snapshot.table(kinds.SOURCE)) >= MAX_SOURCES:
-        raise ResourceExhausted(f"{MAX_SOURCES} stacks follow a repository already; `swarmctl source rm` ends one")
-    _check_for_team(snapshot, spec)
-    _check_images(snapshot, spec)
+        raise ResourceExhausted(
+            f"{MAX_SOURCES} stacks follow a repository already; remove a source with `swarmctl source rm`"
+        )
+    _check_team_allows_source(snapshot, spec)
+    _check_has_tags_to_follow(snapshot, spec)
 
 
 def check_update(snapshot: Snapshot, stored: SourceSpec, spec: SourceSpec) -> None:
     if stored.url not in ("", spec.url):
         raise FailedPrecondition(
-            f'stack "{spec.name}" follows {stored.url}; end that first: swarmctl source rm {spec.name}'
+            f'stack "{spec.name}" already follows {stored.url}; remove that source first: swarmctl source rm {spec.name}'
         )
     if (spec.allowed, spec.build_memory_bytes) != (stored.allowed, stored.build_memory_bytes):
-        _check_for_team(snapshot, spec)
+        _check_team_allows_source(snapshot, spec)
     if spec.images.services != stored.images.services or not stored.HasField("images"):
-        _check_images(snapshot, spec)
+        _check_has_tags_to_follow(snapshot, spec)
 
 
-def _check_images(snapshot: Snapshot, spec: SourceSpec) -> None:
+def _check_has_tags_to_follow(snapshot: Snapshot, spec: SourceSpec) -> None:
     if not spec.HasField("images"):
         return
     names = {
@@ -41,12 +43,14 @@ def _check_images(snapshot: Snapshot, spec: SourceSpec) -> None:
     }
     for name in spec.images.services:
         if f"{spec.name}_{name}" not in names:
-            raise FailedPrecondition(f'stack "{spec.name}" has no service "{name}" with a tag of a registry')
+            raise FailedPrecondition(f'stack "{spec.name}" has no service "{name}" whose image is a tag in a registry')
     if not names:
-        raise FailedPrecondition(f'stack "{spec.name}" has no service with a tag of a registry; deploy one first')
+        raise FailedPrecondition(
+            f'stack "{spec.name}" has no service whose image is a tag in a registry; deploy one first'
+        )
 
 
-def _check_for_team(snapshot: Snapshot, spec: SourceSpec) -> None:
+def _check_team_allows_source(snapshot: Snapshot, spec: SourceSpec) -> None:
     if (team := snapshot.teams.owner_of(spec.name)) is None:
         return
     if spec.allowed:

@@ -3,6 +3,8 @@
 A mount may use a volume that was never declared. `Mount.declared` refers to the declaration that existed when the
 service was created, or when its tasks last changed. If a later declaration or the mount has options, the next tasks
 would get other storage. So that declaration is refused while a service uses the name.
+
+A volume with copies or backups has a *primary node*, whose files are in use.
 """
 
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
@@ -22,7 +24,7 @@ MAX_PATTERNS = 100  # the leader compares each volume with all of them
 
 
 def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
-    """Checks a new declaration. It must not change the driver or options of a volume that a service uses already.
+    """Checks a new declaration, which must not change the driver or options of a volume that a service uses already.
 
     Raises SwarmError."""
     if not is_volume_name(spec.name):
@@ -43,7 +45,7 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
 def check_new_pattern(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
     """Checks that a new volume pattern asks for copies or backups, and that the swarm has room for it.
 
-    Raises SwarmError."""
+    A pattern is a name with `*`, whose settings apply to each volume that matches. Raises SwarmError."""
     if not (spec.copies.count or spec.backups.target):
         raise InvalidArgument(f'the pattern "{spec.name}" would give its volumes nothing; add --copies or --backup-to')
     if len(snapshot.table(kinds.VOLUME_PATTERN)) >= MAX_PATTERNS:
@@ -53,7 +55,9 @@ def check_new_pattern(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
 
 def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpec) -> None:
     if old.options != new.options or (old.driver or DRIVER) != (new.driver or DRIVER):
-        raise InvalidArgument(f'options: those of volume "{old.name}" cannot change; create another volume')
+        raise InvalidArgument(
+            f'options: the driver and options of volume "{old.name}" cannot change; create another volume'
+        )
     check_secret(snapshot, new.backups)
     check_declaration(snapshot, new)
     if new.copies.count or new.backups.target:

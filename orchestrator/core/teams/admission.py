@@ -1,10 +1,10 @@
 """Checks what team members write. `check_changes` gets each of their transactions, and each step of their releases.
 
-It checks the spec that would be stored, so it does not matter which command or rollback made it. It checks the whole
-spec, not only the difference. Otherwise a member could change the command of a service, and so use a bind mount that an
+The checks read the spec that would be stored, so it does not matter which command or rollback made it. They read the
+whole spec, not only the difference. Otherwise a member could change the command of a service, and so use a bind mount that an
 administrator has added.
 
-The checks raise PermissionDenied.
+An *obstacle* is one reason why a member may not write a spec. The checks raise PermissionDenied with these reasons.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -27,7 +27,7 @@ from orchestrator.core.teams.references import References
 from orchestrator.core.teams.settings import check_settings, forbidden_settings
 from orchestrator.core.teams.sight import OWNED_BY_NAME
 
-_JUDGED: Collection[Kind[Any]] = (
+_KINDS_WITH_CHECKED_SPECS: Collection[Kind[Any]] = (
     kinds.SERVICE,
     kinds.NETWORK,
     kinds.VOLUME,
@@ -41,11 +41,13 @@ def team_specs(snapshot: Snapshot, names: Collection[str]) -> list[TeamSpec]:
     """The specs of the named teams. Raises PermissionDenied if there is none."""
     if found := snapshot.teams.specs_of_teams(names):
         return found
-    raise PermissionDenied("you may deploy in no team; an administrator can change that with `swarmctl user update`")
+    raise PermissionDenied(
+        "you are not allowed to deploy in any team; an administrator can change that with `swarmctl user update`"
+    )
 
 
 def owning_team(snapshot: Snapshot, teams: Collection[str], noun: str, name: str) -> TeamSpec:
-    """The team that owns the name. It must be one of `teams`, in which the caller may deploy."""
+    """The team that owns the name. Raises PermissionDenied unless it is one of `teams`, in which the caller may deploy."""
     owner = snapshot.teams.owner_of(name)
     if owner is not None and owner.spec.name in teams:
         return owner.spec
@@ -58,11 +60,12 @@ def _not_owned_obstacle(snapshot: Snapshot, teams: Collection[str], noun: str, n
 
 
 def check_changes(before: Snapshot, changes: Collection[Change], teams: Collection[str]) -> None:
+    """Raises PermissionDenied unless the teams own each changed object, and may deploy its new spec."""
     after = before.with_changes(changes)
     for kind, id_ in dict.fromkeys(map(key_of_change, changes)):
         old, new = before.get(kind, id_), after.get(kind, id_)
         if kind is kinds.IMAGE:
-            continue  # the request has the names; pinning also publishes the images of the managers' hosts
+            continue  # the names were checked in the request, and resolving a tag may publish a manager's local image
         if _changes_only_closed_routes(old, new):
             continue
         if kind is kinds.SERVICE_LOGINS:
@@ -80,7 +83,7 @@ def _changes_only_closed_routes(old: Any, new: Any) -> bool:
 
     A change of the team's routes may add or remove such a route in a service or a clone of another owner."""
 
-    def rest(obj: Any) -> Any:
+    def without_closed_routes(obj: Any) -> Any:
         made = copy_of(obj)
         if isinstance(made, Stack):
             made.copy.ClearField("unrouted")
@@ -90,8 +93,13 @@ def _changes_only_closed_routes(old: Any, new: Any) -> bool:
         return made
 
     if isinstance(old, Stack) and new is not None:
-        return bool(old.copy != new.copy and rest(old) == rest(new))
-    return isinstance(old, types.Service) and new is not None and old.spec != new.spec and rest(old) == rest(new)
+        return bool(old.copy != new.copy and without_closed_routes(old) == without_closed_routes(new))
+    return (
+        isinstance(old, types.Service)
+        and new is not None
+        and old.spec != new.spec
+        and without_closed_routes(old) == without_closed_routes(new)
+    )
 
 
 def _new_specs(snapshot: Snapshot, kind: Kind[Any], old: Any, new: Any) -> Iterable[Any]:
@@ -99,7 +107,7 @@ def _new_specs(snapshot: Snapshot, kind: Kind[Any], old: Any, new: Any) -> Itera
 
     Stopping or removing a service introduces no spec, so members may do that even if they could not create it. A
     revision is checked when a service begins to use it."""
-    if new is None or kind not in _JUDGED:
+    if new is None or kind not in _KINDS_WITH_CHECKED_SPECS:
         return ()
     if kind is not kinds.SERVICE:
         return () if old is not None and old.spec == new.spec else [new.spec]
@@ -110,7 +118,7 @@ def _new_specs(snapshot: Snapshot, kind: Kind[Any], old: Any, new: Any) -> Itera
 def check_spec(snapshot: Snapshot, teams: Collection[str], kind: Kind[Any], spec: Any) -> None:
     """Raises PermissionDenied unless one of the teams owns the spec and may deploy it.
 
-    The spec may name objects by id or by name. They need not exist yet."""
+    The spec may name objects by id or by name, and these objects need not exist yet."""
     team = owning_team(snapshot, teams, kind.name, spec.name)
     raise_if_any(team, spec_obstacles(snapshot, team, kind, spec))
 
@@ -149,7 +157,8 @@ def check_opening(snapshot: Snapshot, teams: Collection[str], task: types.Task, 
 def check_policy(snapshot: Snapshot, team: TeamSpec, stack: str, policy: ReleasePolicy) -> None:
     """Raises PermissionDenied if a release check would run in a service that the team may not enter.
 
-    A check needs the rights of `exec`, because the stack keeps it, and it may run in an administrator's rehearsal."""
+    A check needs the rights of `exec`. The stack stores it, so it may run later, when an administrator tries a release on
+    a clone of the stack."""
     for check in policy.checks:
         if service := snapshot.services.by_name(f"{stack}_{check.service}"):
             subject = f'x-release.checks: the running service "{service.spec.name}"'
@@ -157,15 +166,15 @@ def check_policy(snapshot: Snapshot, team: TeamSpec, stack: str, policy: Release
 
 
 def _task_obstacles(snapshot: Snapshot, team: TeamSpec, spec: types.ServiceSpec) -> Iterator[Obstacle]:
-    return chain(forbidden_settings(team, spec.task, "task."), References(snapshot, team).of_task(spec))
+    return chain(forbidden_settings(team, spec.task, "task."), References(snapshot, team).obstacles_in_task(spec))
 
 
 def spec_obstacles(snapshot: Snapshot, team: TeamSpec, kind: Kind[Any], spec: Any) -> Iterator[Obstacle]:
     references = References(snapshot, team)
-    found = [*forbidden_settings(team, spec), *references.of_labels(spec.labels)]
+    found = [*forbidden_settings(team, spec), *references.obstacles_in_labels(spec.labels)]
     if kind is kinds.SERVICE:
-        found += references.of_service(spec)
+        found += references.obstacles_in_service(spec)
     elif kind in (kinds.VOLUME, kinds.VOLUME_PATTERN):
-        found += references.of_volume(spec)
-    yield from references.of_name(kind.name, spec.name)
+        found += references.obstacles_in_volume(spec)
+    yield from references.obstacles_in_name(kind.name, spec.name)
     yield from with_subject(f'{kind.name} "{spec.name[:80]}"', found)

@@ -1,4 +1,6 @@
-"""Limits a stored release check to the rights of its author, also in the rehearsals of other users. Pure.
+"""Limits a stored release check to the rights of its author, even if another user starts the rehearsal. Pure.
+
+A *rehearsal* tries a release on a clone of the stack. A *release check* is a command that tests that clone.
 
 An administrator's check has an `author` without limits. A check that has no `author` at all is from an earlier version.
 Any user who may deploy its stack could have stored it, so it gets the fewest rights that one of them has.
@@ -20,7 +22,7 @@ def check_author(snapshot: Snapshot, rehearsal: Release, check: ReleaseCheck, jo
     if check.HasField("author"):
         author, why = check.author, "which stored it"
     elif check in rehearsal.policy.checks:
-        return  # it came with the rehearsal's own files, and those were judged by the rights of their deployer
+        return  # it came with the rehearsal's own files, and those were checked against the rights of their deployer
     else:
         team = snapshot.teams.owner_of(rehearsal.stack)
         author = Author(team=team.spec.name) if team else Author(is_push=bool(source.url))

@@ -29,18 +29,18 @@ from orchestrator.core.teams.settings import check_settings
 
 _MOUNT_NAMESPACE = "BUILDKIT_CACHE_MOUNT_NS"
 _OWNER_LABEL = "swarm.team"
-_KEPT_CONTEXT = "client:"  # before the key under which the node keeps its copy
+_KEPT_CONTEXT = "client:"  # begins the key under which the node caches a client's build context
 
 
 def admitted_request(snapshot: Snapshot, teams: Collection[str], node: Node, method: str, data: bytes) -> bytes:
-    """Checks a member's first request of a `BuildHost` call, and adds the team's rights and limits for the node.
+    """Checks the first message of a member's call to the gRPC service `BuildHost`, and adds the team's rights and limits.
 
     `data` and the result are serialised. Raises PermissionDenied, FailedPrecondition."""
     message, check = _REQUESTS[method]
     request = message.FromString(data)
     check(snapshot, team_specs(snapshot, teams), request)
     if isinstance(request, BuildInput):
-        _check_builder(snapshot, teams, node, request.options)
+        _check_build_node_constraints(snapshot, teams, node, request.options)
     if "rights" in message.DESCRIPTOR.fields_by_name:
         request.rights.CopyFrom(_rights_of_teams(snapshot, teams))
     return bytes(request.SerializeToString())
@@ -58,7 +58,9 @@ def rights_of(snapshot: Snapshot, caller: Peer) -> ImageRights | None:
     return _rights_of_teams(snapshot, caller.deploys) if is_team_member(caller) else None
 
 
-def _check_builder(snapshot: Snapshot, teams: Collection[str], node: Node, options: BuildOptions) -> None:
+def _check_build_node_constraints(
+    snapshot: Snapshot, teams: Collection[str], node: Node, options: BuildOptions
+) -> None:
     team = _building_teams(snapshot, team_specs(snapshot, teams), options)[0]
     for text in team.constraints:
         if not parse_constraint(text).allows(node):
@@ -88,6 +90,7 @@ def check_source(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) 
 
 
 def check_tag(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> None:
+    """Raises PermissionDenied unless one of the teams owns this image name, and the name has no digest."""
     _refuse_digest(reference)
     image_owner(snapshot, teams, reference)
 
@@ -122,10 +125,11 @@ def build_memory_limit(snapshot: Snapshot, team: TeamSpec, wanted: int, option: 
     return wanted or limit
 
 
-def _limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], request: BuildInput) -> None:
+def _check_and_limit_build(snapshot: Snapshot, teams: Sequence[TeamSpec], request: BuildInput) -> None:
     """Checks a member's build, and writes the team's limits into the request.
 
-    Of several teams, the first one's limits apply. The caller could choose any of them with a tag."""
+    If the build has no tag, the limits of the caller's first team apply. That gives nothing away, because a tag could
+    select any of the caller's teams."""
     options, sender = request.options, ids_of(snapshot, teams)
     teams = _building_teams(snapshot, teams, options)
     if options.network not in ("", *PREDEFINED_NETWORKS):
@@ -158,17 +162,17 @@ def _check_tagging(snapshot: Snapshot, teams: Sequence[TeamSpec], request: TagIm
     check_source(snapshot, teams, request.source)
 
 
-def _check_reference(snapshot: Snapshot, teams: Sequence[TeamSpec], request: Any) -> None:
+def _check_image_name_in_request(snapshot: Snapshot, teams: Sequence[TeamSpec], request: Any) -> None:
     check_tag(snapshot, teams, request.reference)
 
 
 _REQUESTS: Mapping[str, tuple[Any, Callable[[Snapshot, Sequence[TeamSpec], Any], None]]] = {
-    "Solve": (BuildInput, _limit_build),
+    "Solve": (BuildInput, _check_and_limit_build),
     "FindLayers": (FindLayersRequest, lambda *_: None),
     "Upload": (UploadRequest, lambda *_: None),
     "Inspect": (InspectImageRequest, lambda snapshot, teams, request: check_source(snapshot, teams, request.reference)),
     "Tag": (TagImageRequest, _check_tagging),
-    "Push": (ImageRequest, _check_reference),
-    "PushIndex": (PushIndexRequest, _check_reference),
-    "Remove": (RemoveImageRequest, _check_reference),
+    "Push": (ImageRequest, _check_image_name_in_request),
+    "PushIndex": (PushIndexRequest, _check_image_name_in_request),
+    "Remove": (RemoveImageRequest, _check_image_name_in_request),
 }

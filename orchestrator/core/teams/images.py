@@ -36,7 +36,7 @@ def owns_image(snapshot: Snapshot, team: TeamSpec, reference: str) -> bool:
 
 
 def image_owner(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -> TeamSpec:
-    """The one of `teams` that may give an image this name. Raises PermissionDenied, InvalidArgument."""
+    """The team among `teams` that may give an image this name. Raises PermissionDenied, InvalidArgument."""
     for team in teams:
         if owns_image(snapshot, team, reference):
             return team
@@ -44,7 +44,7 @@ def image_owner(snapshot: Snapshot, teams: Sequence[TeamSpec], reference: str) -
 
 
 def image_name_obstacles(snapshot: Snapshot, team: TeamSpec, reference: str) -> Iterator[Obstacle]:
-    """Yields an obstacle unless the team may give an image this name. Raises InvalidArgument."""
+    """Yields the reason to refuse, unless the team may give an image this name. Raises InvalidArgument."""
     if owns_image(snapshot, team, reference):
         return
     is_free = not any(owns_image(snapshot, other.spec, reference) for other in snapshot.teams)
@@ -58,12 +58,14 @@ def image_name_obstacles(snapshot: Snapshot, team: TeamSpec, reference: str) -> 
 
 
 def image_rights(snapshot: Snapshot, teams: Sequence[TeamSpec], digests: Collection[str] | None = None) -> ImageRights:
-    """The image names and digests that `teams` may use together. With `digests`, it covers only those digests."""
+    """The image names and digests that `teams` may use together. With `digests`, only those digests are decided."""
     registry, names = default_registry(snapshot), closed_names(snapshot)
     opened = {name for team in teams for name in (*allowed_names(team.allowed), *_own_name_prefixes(team, registry))}
     decided = (*opened, *names_of_teams(snapshot))
     built = {name for name in built_names(snapshot) if not (name in names or name.startswith(decided))}
-    closed, hidden = _closed_builds(snapshot, teams, built, ImageRights(names=names)) if built else ((), ())
+    closed, hidden = (
+        _built_repositories_of_others(snapshot, teams, built, ImageRights(names=names)) if built else ((), ())
+    )
     names |= dict.fromkeys(closed, False) | dict.fromkeys(opened, True)
     rights = ImageRights(team=teams[0].name, default_registry=registry, names=names, sender=ids_of(snapshot, teams))
     with_closed_digests(snapshot, rights, digests).names.update(dict.fromkeys(hidden, True))
@@ -83,10 +85,12 @@ def closed_names(snapshot: Snapshot) -> dict[str, bool]:
 
 
 def names_of_teams(snapshot: Snapshot) -> list[str]:
+    """The prefixes of the image names that any team owns."""
     return [name for team in snapshot.teams for name in _own_name_prefixes(team.spec, default_registry(snapshot))]
 
 
 def allowed_names(allowed: Iterable[str]) -> list[str]:
+    """The prefixes of the image names that an administrator has allowed with `image=REPOSITORY`."""
     entries = (entry.partition("=") for entry in allowed)
     return [normal_prefix(value) for setting, _, value in entries if setting == Allowance.IMAGE]
 
@@ -99,13 +103,13 @@ def name_in_rights(snapshot: Snapshot, reference: str) -> str:
 def built_names(snapshot: Snapshot) -> set[str]:
     """The repositories of the images that deployments have built.
 
-    It reads both the stacks and the swarm's own images, because an image may outlast its stack."""
+    Both the stacks and the swarm's own images are read, because an image may outlast its stack."""
     published = (each.name for image in catalog.table(snapshot) for each in image.names if each.last_build.inputs)
     recorded = (normal_prefix(each) for stack in snapshot.table(kinds.STACK) for each in stack.built)
     return {*recorded, *(name_in_rights(snapshot, name) for name in published)}
 
 
-def _closed_builds(
+def _built_repositories_of_others(
     snapshot: Snapshot, teams: Sequence[TeamSpec], built: set[str], otherwise: ImageRights
 ) -> tuple[Collection[str], Collection[str]]:
     """The `built` repositories that the teams may not use, because they have neither built nor run those builds.
@@ -135,9 +139,11 @@ def _images_used_by(snapshot: Snapshot, teams: Sequence[TeamSpec]) -> set[tuple[
 def with_closed_digests(snapshot: Snapshot, rights: ImageRights, digests: Collection[str] | None) -> ImageRights:
     """Adds to `rights.closed_digests` the swarm's own images that have no name which `rights` allow.
 
-    It checks only `digests`, or all images if that is None. Returns `rights`."""
+    Only `digests` are checked, or all images if that is None. Returns `rights`."""
     if digests is None or digests:
-        known = {(digest, name) for digest, name in _names_by_digest(snapshot) if digests is None or digest in digests}
+        known = {
+            (digest, name) for digest, name in _digest_and_name_pairs(snapshot) if digests is None or digest in digests
+        }
         usable = {digest for digest, name in known if may_use_name(rights, name)}
         rights.closed_digests.extend(sorted({digest for digest, _ in known} - usable))
     return rights
@@ -159,7 +165,7 @@ def _own_name_prefixes(team: TeamSpec, registry: str) -> Iterator[str]:
 
 
 def _images_of_administrators(snapshot: Snapshot) -> Iterator[str]:
-    """The swarm's images that are named after a stack of no team, as `stack deploy` names those that it builds."""
+    """The names of the swarm's images that begin with the name of a stack that no team owns. Builds get such names."""
     if (is_of_stack := _STACK_MATCHERS.get(snapshot.services)) is None:
         stacks = {service.spec.labels.get(STACK_LABEL, "") for service in snapshot.services} - {""}
         is_of_stack = _STACK_MATCHERS[snapshot.services] = name_matcher(sorted(stacks))
@@ -167,9 +173,9 @@ def _images_of_administrators(snapshot: Snapshot) -> Iterator[str]:
     return (name for name in names if is_of_stack(name) and snapshot.teams.owner_of(name) is None)
 
 
-def _names_by_digest(snapshot: Snapshot) -> Iterator[tuple[str, str]]:
+def _digest_and_name_pairs(snapshot: Snapshot) -> Iterator[tuple[str, str]]:
     """Yields each digest of an image with each of its names.
 
-    It reads only the swarm's own images, because anybody can write any other digest into a spec."""
+    Only the swarm's own images are read, because anybody can write any other digest into a spec."""
     for image in catalog.table(snapshot):
         yield from product(catalog.digests_of(image), catalog.all_names(snapshot, image))

@@ -1,6 +1,6 @@
 """Describes why a team member may not write something (an *obstacle*), and builds the error for it.
 
-The error first says what the member can do. It advises a command for administrators only if that command would help.
+The error first says what the member can do. It names a command for administrators only if that command would help.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -15,17 +15,18 @@ MAX_NAMED = 15  # obstacles in one refusal
 
 class Obstacle(NamedTuple):
     problem: str
-    own_way: str = ""  # what the member can do
+    advice_for_member: str = ""  # what the member can do
     flags: str = ""  # of `team update`, if an administrator can allow it
-    subject: str = ""  # where it is, as in `service "web"`
-    name: str = ""  # if the problem is that the team does not own this name
+    subject: str = ""  # where the problem is, as in `service "web"`
+    name: str = ""  # set if the problem is that the team does not own this name
 
     def __str__(self) -> str:
         where = f"{self.subject}: " if self.subject else ""
-        return f"{where}{self.problem}; {self.own_way}" if self.own_way else where + self.problem
+        return f"{where}{self.problem}; {self.advice_for_member}" if self.advice_for_member else where + self.problem
 
 
 def with_subject(subject: str, obstacles: Iterable[Obstacle]) -> Iterator[Obstacle]:
+    """Yields the obstacles with `subject`, such as `service "web"`, before their own subject."""
     for each in obstacles:
         yield each._replace(subject=f"{subject}: {each.subject}" if each.subject else subject)
 
@@ -34,7 +35,7 @@ def describe_with_advice(team: TeamSpec, obstacle: Obstacle) -> str:
     """One obstacle as a sentence, with the command for administrators."""
     if not obstacle.flags:
         return str(obstacle)
-    separator = ", or " if obstacle.own_way else "; "
+    separator = ", or " if obstacle.advice_for_member else "; "
     return f"{obstacle}{separator}{who_can(team.name, obstacle.flags)}"
 
 

@@ -1,7 +1,7 @@
 """Decides which images a Git push may run, build from, and name, if no team owns its stack. Pure.
 
-The stack owns the images that its deployments have built, and those that are named after it. The push may run these,
-and any image that a team without images could run.
+A *source* is the Git repository that a stack follows. The stack owns the images that its deployments have built, and
+those that are named after it. The push may run these, and any image that a team without images could run.
 
 A build runs before the request to deploy, so it cannot wait for an administrator's approval. The checks of builds
 therefore raise errors.
@@ -37,7 +37,7 @@ from orchestrator.core.teams.images import (
 def rights_to_run(snapshot: Snapshot, source: SourceSpec, digests: Collection[str]) -> ImageRights:
     """Which images a push to this source may run. Of all digests, the result covers only `digests`."""
     closed = closed_names(snapshot) | dict.fromkeys(built_names(snapshot), False)
-    return _rights(snapshot, source, closed, _running_repositories(snapshot, source.name), digests)
+    return _image_rights_of_push(snapshot, source, closed, _running_repositories(snapshot, source.name), digests)
 
 
 def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
@@ -45,11 +45,11 @@ def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
 
     Only the images of teams and of other stacks are forbidden. Even those are allowed if the stack runs them, or if its
     running images were built from them."""
-    running = _containers(snapshot, services_of(snapshot, source.name))
+    running = _containers_with_images(snapshot, services_of(snapshot, source.name))
     images = filter(None, (catalog.by_digest(snapshot, each.image_digest) for each in running))
     bases = filter(None, (catalog.table(snapshot).get(base) for image in images for base in image.bases))
     used = {name_in_rights(snapshot, name) for base in bases for name in catalog.all_names(snapshot, base)}
-    return _rights(
+    return _image_rights_of_push(
         snapshot,
         source,
         _names_of_other_owners(snapshot, source.name),
@@ -61,8 +61,8 @@ def rights_to_build(snapshot: Snapshot, source: SourceSpec) -> ImageRights:
 def check_built_names(snapshot: Snapshot, source: SourceSpec, references: Iterable[str]) -> None:
     """Raises PermissionDenied if a build would replace an image that others own or run, and InvalidArgument."""
     others = (each for each in snapshot.services if each.spec.labels.get(STACK_LABEL) != source.name)
-    shared = {name_in_rights(snapshot, each.image) for each in _containers(snapshot, others)}
-    running = _containers(snapshot, services_of(snapshot, source.name))
+    shared = {name_in_rights(snapshot, each.image) for each in _containers_with_images(snapshot, others)}
+    running = _containers_with_images(snapshot, services_of(snapshot, source.name))
     for reference in references:
         name, short = name_in_rights(snapshot, reference), swarm_name(reference)
         is_published = catalog.can_publish_names(snapshot) and bool(short)
@@ -73,7 +73,9 @@ def check_built_names(snapshot: Snapshot, source: SourceSpec, references: Iterab
         closed = _names_of_other_owners(snapshot, source.name) | ({name: False} if is_taken else {})
         # Stacks may build the same image. But running `postgres` or a shared base is no right to replace it.
         rebuilt = (each.image for each in running if not is_base and (each.image_in_swarm or not is_published))
-        rights = _rights(snapshot, source, closed, (name_in_rights(snapshot, each) for each in rebuilt), digests=())
+        rights = _image_rights_of_push(
+            snapshot, source, closed, (name_in_rights(snapshot, each) for each in rebuilt), digests=()
+        )
         if not may_use_name(rights, reference):
             raise PermissionDenied(
                 f'a push may not replace the image "{reference}", which others own or use; name it '
@@ -81,7 +83,7 @@ def check_built_names(snapshot: Snapshot, source: SourceSpec, references: Iterab
             )
 
 
-def _rights(
+def _image_rights_of_push(
     snapshot: Snapshot,
     source: SourceSpec,
     closed: dict[str, bool],
@@ -116,9 +118,11 @@ def _stack_by_repository(snapshot: Snapshot) -> dict[str, str]:
 
 
 def _running_repositories(snapshot: Snapshot, stack: str) -> set[str]:
-    return {name_in_rights(snapshot, each.image) for each in _containers(snapshot, services_of(snapshot, stack))}
+    return {
+        name_in_rights(snapshot, each.image) for each in _containers_with_images(snapshot, services_of(snapshot, stack))
+    }
 
 
-def _containers(snapshot: Snapshot, services: Iterable[Service]) -> list[ContainerSpec]:
+def _containers_with_images(snapshot: Snapshot, services: Iterable[Service]) -> list[ContainerSpec]:
     specs = (spec for service in services for spec in snapshot.specs_of(service))
     return [each for spec in specs for each in image_users(spec.task) if each.image]

@@ -1,4 +1,7 @@
-"""Finds the objects, networks, images, ports and domains that a member's spec names, and that the team may not use."""
+"""Finds the objects, networks, images, ports and domains that a member's spec names, and that the team may not use.
+
+Each of them is an *obstacle*: one reason to refuse the spec, with advice.
+"""
 
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
@@ -36,26 +39,26 @@ class References:
     snapshot: Snapshot
     team: TeamSpec
 
-    def of_service(self, spec: types.ServiceSpec) -> Iterator[Obstacle]:
+    def obstacles_in_service(self, spec: types.ServiceSpec) -> Iterator[Obstacle]:
         return self._obstacles_of_uses(uses.service_uses(spec), spec)
 
-    def of_task(self, spec: types.ServiceSpec) -> Iterator[Obstacle]:
+    def obstacles_in_task(self, spec: types.ServiceSpec) -> Iterator[Obstacle]:
         return self._obstacles_of_uses(uses.task_uses(spec), spec)
 
-    def of_volume(self, spec: types.VolumeSpec) -> Iterator[Obstacle]:
+    def obstacles_in_volume(self, spec: types.VolumeSpec) -> Iterator[Obstacle]:
         for use in uses.volume_uses(spec):
-            yield from self.of_name(use.noun, use.name)
+            yield from self.obstacles_in_name(use.noun, use.name)
         yield from _hidden_password_obstacles(spec)
 
-    def of_labels(self, labels: Mapping[str, str]) -> Iterator[Obstacle]:
+    def obstacles_in_labels(self, labels: Mapping[str, str]) -> Iterator[Obstacle]:
         for use in uses.label_uses(labels):
-            yield from self.of_name(use.noun, use.name)
+            yield from self.obstacles_in_name(use.noun, use.name)
 
     def _obstacles_of_uses(self, found: Iterable[uses.Use], spec: types.ServiceSpec) -> Iterator[Obstacle]:
         checked: set[str] = set()
         for use in found:
             if use.part is None:
-                yield from self.of_name(use.noun, use.name)
+                yield from self.obstacles_in_name(use.noun, use.name)
             elif use.noun == "network":
                 yield from self._attachment_obstacles(use.part, checked)
             elif use.noun == "image":
@@ -65,16 +68,16 @@ class References:
             elif use.noun != "port":
                 yield from self._object_obstacles(kinds.KINDS[use.noun], use.part)
             elif foreign := [number for number in published_numbers(use.part) if not owns_port(self.team, number)]:
-                yield self._foreign_port(spec, use.part, range(foreign[0], foreign[-1] + 1))
+                yield self._port_not_owned_obstacle(spec, use.part, range(foreign[0], foreign[-1] + 1))
         for mount in (mount for container in containers_of(spec.task) for mount in container.mounts):
             yield from _hidden_password_obstacles(mount.volume.spec)
 
-    def of_name(self, noun: str, name: str) -> Iterator[Obstacle]:
+    def obstacles_in_name(self, noun: str, name: str) -> Iterator[Obstacle]:
         if not owns_name(self.team, name):
-            yield self._foreign_name(noun, name)
+            yield self._name_not_owned_obstacle(noun, name)
 
     def _image_obstacles(self, container: types.ContainerSpec, image: str) -> Iterator[Obstacle]:
-        if not container.image and (container.image_digest or container.image_in_swarm):  # nothing would pin it
+        if not container.image and (container.image_digest or container.image_in_swarm):  # no name could be checked
             yield Obstacle("only administrators may give a digest without an image", "name the image too")
         digests = {container.image_digest, split_reference(image).digest} - {""}
         try:
@@ -86,11 +89,11 @@ class References:
         yield from forbidden_settings(self.team, attachment)
         yield from self._network_obstacles(attachment.network)
         if owns_name(self.team, attachment.container):
-            yield from self._partner_obstacles(attachment.container.partition(".")[0], checked)
+            yield from self._shared_namespace_obstacles(attachment.container.partition(".")[0], checked)
         elif attachment.container:
-            yield self._foreign_name("container", attachment.container)
+            yield self._name_not_owned_obstacle("container", attachment.container)
 
-    def _partner_obstacles(self, name: str, checked: set[str]) -> Iterator[Obstacle]:
+    def _shared_namespace_obstacles(self, name: str, checked: set[str]) -> Iterator[Obstacle]:
         """Yields the obstacles in the networks of the service whose network namespace a sidecar shares.
 
         The sidecar may join any task of that service. So it also gets networks that an administrator chose."""
@@ -120,29 +123,31 @@ class References:
             name=name,
         )
 
-    def _foreign_port(self, spec: types.ServiceSpec, port: types.PortConfig, foreign: range) -> Obstacle:
+    def _port_not_owned_obstacle(self, spec: types.ServiceSpec, port: types.PortConfig, foreign: range) -> Obstacle:
         number, team = span(foreign.start, len(foreign) - 1), self.team
         route = f"{team.domains[0] if team.domains else 'DOMAIN'},port={port.target_port}"
-        way = f"use `x-domains: ['{route}']`" if STACK_LABEL in spec.labels else f"use --domain {route}"
+        advice = f"use `x-domains: ['{route}']`" if STACK_LABEL in spec.labels else f"use --domain {route}"
         if not team.domains:
-            way += " with a domain that an administrator gives the team"
+            advice += " with a domain that an administrator gives the team"
         if foreign.start in PROXY_PORTS and port.protocol != types.PORT_PROTOCOL_UDP:
-            return Obstacle(f"port {foreign.start} is for the proxy, which serves the domains of all teams", way)
+            return Obstacle(f"port {foreign.start} is for the proxy, which serves the domains of all teams", advice)
         if team.ports:
-            way = f"publish one of its ports ({', '.join(map(show_ports, team.ports))})"
+            advice = f"publish one of its ports ({', '.join(map(show_ports, team.ports))})"
         else:
-            way = f"leave it out if only the team's services connect; for HTTP {way}"
+            advice = f"leave it out if only the team's services connect; for HTTP {advice}"
         publishers = (each for each in self.snapshot.services if not owns_name(team, each.spec.name))
         is_taken = any(owns_port(other.spec, each) for other in self.snapshot.teams for each in foreign) or any(
             used.protocol == port.protocol and any(each in foreign for each in published_numbers(used))
             for service in publishers
             for used in (*service.spec.ports, *service.published_ports)
         )
-        return Obstacle(f"team {team.name} does not own port {number}", way, "" if is_taken else f"--port-add {number}")
+        return Obstacle(
+            f"team {team.name} does not own port {number}", advice, "" if is_taken else f"--port-add {number}"
+        )
 
     def _domain_obstacles(self, domain: str) -> Iterator[Obstacle]:
         team, bare = self.team, domain.removeprefix(WILDCARD)
-        way = f"use {' or '.join(team.domains[:3])}, or a subdomain" if team.domains else "leave it out"
+        advice = f"use {' or '.join(team.domains[:3])}, or a subdomain" if team.domains else "leave it out"
         # Any path of a domain gets its cookies.
         cluster, holders = self.snapshot.cluster, self.snapshot.services.with_domain(domain)
         users = [each for each in holders if any(route.domain == domain for route in open_routes(each.spec))]
@@ -154,7 +159,7 @@ class References:
                 owns_domain(other, bare) or any(own.endswith(f".{bare}") for own in other.domains) for other in others
             )
             flags = "" if is_used or is_owned else f"--domain-add {shlex.quote(bare)}"
-            yield Obstacle(f"team {team.name} does not own the domain {domain}", way, flags)
+            yield Obstacle(f"team {team.name} does not own the domain {domain}", advice, flags)
         elif is_used:
             yield Obstacle(
                 f"the domain {domain} is in use outside the team, and only administrators may share it",
@@ -164,18 +169,19 @@ class References:
     def _object_obstacles(self, kind: Kind[Any], reference: kinds.Reference) -> Iterator[Obstacle]:
         """Yields an obstacle if the reference leads to an object that the team does not own.
 
-        Handlers also take a name or the beginning of an id for the id. A refusal repeats only what the caller wrote."""
+        The API accepts a name or the beginning of an id in the field `id`, so those are looked up too. The obstacle repeats
+        only what the caller wrote, and so reveals no other name."""
         table, written = self.snapshot.table(kind), reference.id or reference.name
         found = [table[written]] if written in table else list(table.named(written))
         if reference.id and not found:
             found = table.with_prefix(written)
         if not found:
-            yield from self.of_name(kind.name, reference.name)
+            yield from self.obstacles_in_name(kind.name, reference.name)
         elif not all(owns_name(self.team, each.spec.name) for each in found):
             is_name_known = found[0].spec.name == reference.name
-            yield self._foreign_name(kind.name, reference.name if is_name_known else written)
+            yield self._name_not_owned_obstacle(kind.name, reference.name if is_name_known else written)
 
-    def _foreign_name(self, noun: str, name: str) -> Obstacle:
+    def _name_not_owned_obstacle(self, noun: str, name: str) -> Obstacle:
         team = self.team.name
         return Obstacle(f'team {team} does not own the {noun} "{name[:80]}"', f"begin its name with {team}-", name=name)
 

@@ -112,7 +112,7 @@ def _host_paths(mount: types.Mount) -> Iterable[str]:
     return [mount.source if mount.propagation in SLAVE else f"{mount.source}:rshared"]
 
 
-def _flag_values(is_used: object) -> Iterable[str]:
+def _values_if_used(is_used: object) -> Iterable[str]:
     """The values to check for an allowance that takes no value: one empty string if the setting is used, else none."""
     return [""] if is_used else []
 
@@ -122,10 +122,10 @@ _ALLOWABLE: Mapping[str, Mapping[str, tuple[Allowance, Callable[[Any], Iterable[
     "ContainerSpec": {
         "capabilities_add": (Allowance.CAP_ADD, _restricted_capabilities),
         "sysctls": (Allowance.SYSCTL, lambda container: container.sysctls),
-        "oom_score_adj": (Allowance.OOM_SCORE_ADJ, lambda container: _flag_values(container.oom_score_adj < 0)),
-        "privileged": (Allowance.PRIVILEGED, lambda container: _flag_values(container.privileged)),
-        "host_pid": (Allowance.HOST_PID, lambda container: _flag_values(container.host_pid)),
-        "host_ipc": (Allowance.HOST_IPC, lambda container: _flag_values(container.host_ipc)),
+        "oom_score_adj": (Allowance.OOM_SCORE_ADJ, lambda container: _values_if_used(container.oom_score_adj < 0)),
+        "privileged": (Allowance.PRIVILEGED, lambda container: _values_if_used(container.privileged)),
+        "host_pid": (Allowance.HOST_PID, lambda container: _values_if_used(container.host_pid)),
+        "host_ipc": (Allowance.HOST_IPC, lambda container: _values_if_used(container.host_ipc)),
     },
     "Mount": {"type": (Allowance.BIND_MOUNT, _host_paths)},
     "Device": {"host": (Allowance.DEVICE, lambda device: [device.host])},
@@ -138,28 +138,28 @@ _ALLOWABLE: Mapping[str, Mapping[str, tuple[Allowance, Callable[[Any], Iterable[
         "shared": (Allowance.DEVICE, lambda it: {device_kind(each.kind) for each in (*it.shared, *it.generic)} - {""}),
     },
     "LogDriver": {"name": (Allowance.LOG_DRIVER, lambda log: {log.name} - {"", "json-file", "local", "none"})},
-    "PortConfig": {"published_port": (Allowance.RANDOM_PORT, lambda port: _flag_values(not port.published_port))},
+    "PortConfig": {"published_port": (Allowance.RANDOM_PORT, lambda port: _values_if_used(not port.published_port))},
     "NetworkAttachmentConfig": {
-        "network": (Allowance.HOST_NETWORK, lambda each: _flag_values(each.network == HOST_NETWORK))
+        "network": (Allowance.HOST_NETWORK, lambda each: _values_if_used(each.network == HOST_NETWORK))
     },
     "NetworkSpec": {"subnet": (Allowance.SUBNET, lambda network: {network.subnet} - {""})},
     "VolumeSpec": {
         "driver": (Allowance.VOLUME_DRIVER, lambda volume: {volume.driver} - {"", DRIVER}),
-        "options": (Allowance.VOLUME_OPT, lambda volume: _flag_values(volume.options)),
+        "options": (Allowance.VOLUME_OPT, lambda volume: _values_if_used(volume.options)),
     },
     "VolumeCopies": {
-        "before": (Allowance.VOLUME_HOOK, lambda copies: _flag_values(copies.before)),
-        "after": (Allowance.VOLUME_HOOK, lambda copies: _flag_values(copies.after)),
+        "before": (Allowance.VOLUME_HOOK, lambda copies: _values_if_used(copies.before)),
+        "after": (Allowance.VOLUME_HOOK, lambda copies: _values_if_used(copies.after)),
     },
     "BackupPlan": {"target": (Allowance.VOLUME_BACKUP, lambda plan: [plan.target])},
     "BuildOptions": {
-        "network": (Allowance.HOST_NETWORK, lambda build: _flag_values(build.network == HOST_NETWORK)),
+        "network": (Allowance.HOST_NETWORK, lambda build: _values_if_used(build.network == HOST_NETWORK)),
         "ulimits": (Allowance.ULIMIT, lambda build: {each.partition("=")[0] for each in build.ulimits} - _FREE_ULIMITS),
     },
 }
 
 
-_OWN_WAYS = {
+_ADVICE_FOR_MEMBERS = {
     Allowance.BIND_MOUNT: "use a volume or a config",
     Allowance.HOST_NETWORK: "leave it out, and give the service a domain",
     Allowance.LOG_DRIVER: "leave it out, and read the logs with `swarmctl service logs`",
@@ -179,12 +179,13 @@ def check_settings(team: TeamSpec, message: Message) -> None:
 
 
 def forbidden_settings(team: TeamSpec, message: Message, path: str = "") -> Iterator[Obstacle]:
+    """Yields a reason to refuse for each setting that the team may not use, also in nested messages."""
     if len(UnknownFieldSet(message)):  # a newer node would apply it
         yield Obstacle("this manager does not know one of the settings; an administrator can upgrade the swarm")
     for allowance, values in _ALLOWABLE.get(message.DESCRIPTOR.name, {}).values():
         for value in sorted(values(message)):
             if not allows(team, allowance, value):
-                yield _not_allowed(team, allowance, value)
+                yield _missing_allowance_obstacle(team, allowance, value)
     listed = listed_fields(message.DESCRIPTOR.name)
     for field, content in message.ListFields():
         if field.name not in listed:
@@ -196,9 +197,9 @@ def forbidden_settings(team: TeamSpec, message: Message, path: str = "") -> Iter
                 yield from forbidden_settings(team, part, f"{path}{field.name}.")
 
 
-def _not_allowed(team: TeamSpec, allowance: Allowance, value: str) -> Obstacle:
+def _missing_allowance_obstacle(team: TeamSpec, allowance: Allowance, value: str) -> Obstacle:
     entry = f"{allowance}={value[:200]}".removesuffix("=")
     problem = f"team {team.name} may not use {shlex.quote(entry)}"
     if gives_root(entry):
         problem += ", which can make its members root on the hosts"
-    return Obstacle(problem, _OWN_WAYS.get(allowance, "leave it out"), f"--allow-add {shlex.quote(entry)}")
+    return Obstacle(problem, _ADVICE_FOR_MEMBERS.get(allowance, "leave it out"), f"--allow-add {shlex.quote(entry)}")

@@ -1,7 +1,7 @@
 """What team members see: the objects of their teams, and enough of the swarm and its nodes to deploy.
 
-Reads run on `seen_by(snapshot, caller)`, in which the objects of others do not exist. So lists, lookups and their error
-messages need no code for teams. A kind that is not named here is empty for members.
+Reads run on `visible_snapshot(snapshot, caller)`, in which the objects of others do not exist. So lists, lookups and
+their error messages need no code for teams. A kind that is not named here is empty for members.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -49,7 +49,7 @@ _PUBLIC_FIELDS = {
 def visible_snapshot(snapshot: Snapshot, caller: Peer) -> Snapshot:
     """The part of the state that the caller may see.
 
-    It is only for reading. Responses must pass its cluster and its nodes through `hide_private`."""
+    The result is only for reading. Responses must pass its cluster and its nodes through `hide_private`."""
     return Sight(snapshot, caller).view() if is_team_member(caller) else snapshot
 
 
@@ -62,13 +62,13 @@ def is_hidden_from(snapshot: Snapshot, caller: Peer, reference: str) -> bool:
     if (owner := snapshot.teams.owner_of(reference)) is not None:  # also for removed services, which still have logs
         return owner.spec.name not in caller.teams
 
-    def is_in(state: Snapshot) -> bool:
+    def has_object_in(state: Snapshot) -> bool:
         named = (state.table(kind).named(reference) for kind in OWNED_BY_NAME)
         by_id = (state.table(kind).with_prefix(reference) for kind in OWNED_BY_NAME if len(reference) >= _MIN_ID)
         of_task = state.services.named(reference.rpartition(".")[0])
         return bool(any(named) or of_task or state.services.with_domain(reference) or any(by_id))
 
-    return is_in(snapshot) and not is_in(visible_snapshot(snapshot, caller))
+    return has_object_in(snapshot) and not has_object_in(visible_snapshot(snapshot, caller))
 
 
 def visible_routed_services(snapshot: Snapshot, caller: Peer) -> Sequence[Service]:
@@ -109,7 +109,7 @@ class Sight:
         self._owns = name_matcher(prefix for team in self._teams for prefix in prefixes_of(team))
 
     def sees(self, type_: str, name: str) -> bool:
-        """Whether the caller sees the subject of an event or a finding, which need not be in the store's tables."""
+        """Whether the caller sees the subject of an event or of a problem in `status`, even if it is not stored."""
         if not is_team_member(self._caller):
             return True
         if type_ == kinds.IMAGE.name:
@@ -119,13 +119,14 @@ class Sight:
         return kinds.KINDS.get(type_) in OWNED_BY_NAME and bool(self._owns(name))
 
     def view(self) -> Snapshot:
+        """The snapshot without the objects that the caller may not see."""
         snapshot, owns = self._snapshot, self._owns
         shared = {name for team in self._teams for name in team.networks}
 
-        def by(name_of: Callable[[Any], str]) -> Callable[[Any], object]:
+        def owned_by(name_of: Callable[[Any], str]) -> Callable[[Any], object]:
             return lambda obj: owns(name_of(obj))
 
-        tests: dict[Kind[Any], Callable[[Any], object]] = {kind: by(name) for kind, name in OWNED_BY_NAME.items()}
+        tests: dict[Kind[Any], Callable[[Any], object]] = {kind: owned_by(name) for kind, name in OWNED_BY_NAME.items()}
         tests[kinds.NETWORK] = lambda each: owns(each.spec.name) or each.spec.name in shared or each.spec.ingress
         tests[kinds.TEAM] = lambda team: team.spec.name in self._caller.teams
         tests[kinds.IMAGE] = self._sees_image

@@ -1,10 +1,11 @@
 """Decides the rights of a deployment from Git.
 
-The deployment has the rights of the stack's team, but only for that stack, and only while it builds.
+A *source* is the Git repository that a stack follows. A deployment of it calls the API with its own certificate. The
+deployment has the rights of the stack's team, but only for that stack, and only while it builds.
 
 If no team owns the stack, the deployment calls as an administrator, but may use only the settings that a team may. So
 the right to push to the repository does not give root on the hosts. `pushes` and `push_images` keep it from the objects
-and images of other owners. `authorization._SOURCES_MAY` lists the calls that both kinds may make.
+and images of other owners. `authorization._SOURCES_MAY` lists the calls that any deployment from Git may make.
 """
 
 from collections.abc import Iterable
@@ -48,7 +49,9 @@ def team_of(snapshot: Snapshot, source: Source) -> TeamSpec | None:
     Raises FailedPrecondition if the stack has another owner now. Removing a team must not give its members more rights."""
     name = source.spec.name
     if owner_id(snapshot, name) != source.team_id:
-        raise FailedPrecondition(f"the stack's team has changed; run `swarmctl source rm {name}`, and follow it again")
+        raise FailedPrecondition(
+            f"the stack's team has changed; run `swarmctl source rm {name}`, and then follow its repository again"
+        )
     team = snapshot.teams.get(source.team_id)
     return team.spec if team else None
 
@@ -106,7 +109,7 @@ def limit_build_request(snapshot: Snapshot, peer: Peer, data: bytes) -> bytes:
         check_built_names(snapshot, source.spec, request.options.tags)
         check_build_network(snapshot, source.spec.name, request.options.network)
         request.options.limits.CopyFrom(BuildLimits(images=rights_to_build(snapshot, source.spec), urls=True))
-    # A team's 0 counts too.
+    # A team's limit applies even if it is 0, which means no limit.
     limits = team.limits if team and team.limits.HasField("build_memory_bytes") else DEFAULT_LIMITS
     request.options.memory_bytes = source.spec.build_memory_bytes or limits.build_memory_bytes
     request.options.memory_by_default = not source.spec.build_memory_bytes and limits is DEFAULT_LIMITS
@@ -123,6 +126,7 @@ def check_published(snapshot: Snapshot, peer: Peer, names: Iterable[str]) -> Non
 
 
 def check_pushed_settings(source: Source, messages: Iterable[Message]) -> None:
+    """Raises PermissionDenied if a push to a stack without a team has settings that an administrator must allow."""
     if source.team_id:
         return  # the checks of members apply
     as_team = TeamSpec(allowed=source.spec.allowed)

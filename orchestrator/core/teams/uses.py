@@ -19,7 +19,9 @@ from orchestrator.core.store import kinds
 
 
 class Use(NamedTuple):
-    noun: str
+    """One thing that a spec names."""
+
+    noun: str  # its kind, such as "secret" or "port"
     name: str  # as the spec has it; that may be an id
     part: Any = None  # the message in the spec, if that says more than the name
     limit: str = ""  # if the tasks get less than the whole object, as in "read-only"
@@ -56,7 +58,7 @@ def task_uses(spec: types.ServiceSpec) -> Iterator[Use]:
         for mount in container.mounts:
             if mount.type != types.MOUNT_TYPE_VOLUME:
                 continue
-            if mount.source:  # other placeholders can only follow the separator
+            if mount.source:  # other placeholders can only follow the owner's prefix
                 yield Use("volume", in_service(mount.source, spec.name), limit="read-only" if mount.read_only else "")
             yield from volume_uses(mount.volume.spec)
         yield Use("image", container.image or task.container.image, container)

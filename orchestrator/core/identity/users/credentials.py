@@ -24,8 +24,8 @@ TOKEN_VALIDITY = 90 * DAY
 JOB_VALIDITY = HOUR
 IDLE_TIMEOUT = 30 * DAY  # of a session
 MAX_PER_TYPE = 100  # for one user; a further credential ends the one that would expire first
-USE_PRECISION = 60.0  # seconds; CI may log in many times a second
-MAX_SWEPT = 500  # in one transaction
+USE_PRECISION = 60.0  # seconds between two records of a token's use; CI may log in many times a second
+MAX_SWEPT = 500  # expired credentials that one transaction removes
 
 
 def new_credential(
@@ -54,7 +54,7 @@ def user_of_credential(snapshot: Snapshot, credential: Credential | None, now: f
 
 
 def verify_token(snapshot: Snapshot, token: str, now: float) -> tuple[User, Credential]:
-    """The user and the valid credential that the token proves. Raises Unauthenticated."""
+    """The valid credential that has this token, with its user. Raises Unauthenticated."""
     credential = snapshot.table(kinds.CREDENTIAL).get(token[:ID_LENGTH])
     user = user_of_credential(snapshot, credential, now)
     if credential is None or user is None or not hmac.compare_digest(credential.secret_hash, _hash(token)):
@@ -74,13 +74,17 @@ def add(snapshot: Snapshot, new: Credential, now: float) -> list[Change]:
     """The changes that store a new credential, and remove expired ones.
 
     If the user would have more than MAX_PER_TYPE of this type, those that expire first are ended."""
-    telling = {
-        each.id for _, own in _by_user(snapshot) for each in (_newest_credential(own), max(own, key=_login_time))
+    kept_for_listing = {
+        each.id
+        for _, own in _credentials_by_user(snapshot)
+        for each in (_newest_credential(own), max(own, key=_last_login_time))
     }
     useless = [
         Remove(kinds.CREDENTIAL, each.id)
         for each in snapshot.table(kinds.CREDENTIAL)
-        if not user_of_credential(snapshot, each, now) and seconds_of(each.kept_until) <= now and each.id not in telling
+        if not user_of_credential(snapshot, each, now)
+        and seconds_of(each.kept_until) <= now
+        and each.id not in kept_for_listing
     ]
     alike = [each for each in valid_credentials(snapshot, now) if (each.user_id, each.type) == (new.user_id, new.type)]
     return [*useless[:MAX_SWEPT], *map(end, alike[: 1 - MAX_PER_TYPE]), Create(new)]
@@ -103,7 +107,7 @@ def end_all(snapshot: Snapshot) -> list[Change]:
 def guard_against_revocation(snapshot: Snapshot, session_id: str, now: float) -> Change:
     """A change that rewrites the session as it is.
 
-    It conflicts with a simultaneous `end` of the session, so a session cannot create a login link while it is being
+    The change conflicts with a simultaneous `end` of the session, so a session cannot create a login link while it is being
     revoked. Raises Unauthenticated."""
     session = snapshot.table(kinds.CREDENTIAL).get(session_id)
     if session is None or not user_of_credential(snapshot, session, now):
@@ -112,7 +116,7 @@ def guard_against_revocation(snapshot: Snapshot, session_id: str, now: float) ->
 
 
 def after_use(credential: Credential, now: float) -> Credential:
-    """The credential as it must be stored after a use. It is the same object if nothing changes.
+    """The credential as it must be stored after a use, or the same object if nothing changes.
 
     A session gets a later expiry. A token gets the time of its use."""
     if credential.type != Credential.TOKEN:
@@ -127,7 +131,7 @@ def after_use(credential: Credential, now: float) -> Credential:
 def extend_session(credential: Credential, now: float) -> Credential:
     """The session with its expiry moved to IDLE_TIMEOUT from now, but not beyond its `ends_at`.
 
-    It returns the same object if the expiry would move by less than a day, or if the credential is no session."""
+    The same object is returned if the expiry would move by less than a day, or if the credential is no session."""
     until = min(now + IDLE_TIMEOUT, seconds_of(credential.ends_at) or float("inf"))
     if credential.type != Credential.SESSION or until < seconds_of(credential.expires_at) + DAY:
         return credential
@@ -139,8 +143,8 @@ def extend_session(credential: Credential, now: float) -> Credential:
 def access_of_users(snapshot: Snapshot, now: float) -> dict[str, Access]:
     """The valid kinds of credentials and the last login of each user, by user id. Leaves out users without credentials."""
     found = {}
-    for user_id, own in _by_user(snapshot):
-        newest, last_login = _newest_credential(own), max(map(_login_time, own))
+    for user_id, own in _credentials_by_user(snapshot):
+        newest, last_login = _newest_credential(own), max(map(_last_login_time, own))
         found[user_id] = Access(
             valid=sorted({each.type for each in own if seconds_of(each.expires_at) > now}),
             expired=newest.type if 0 < seconds_of(newest.expires_at) <= now else Credential.TYPE_UNSPECIFIED,
@@ -149,7 +153,7 @@ def access_of_users(snapshot: Snapshot, now: float) -> dict[str, Access]:
     return found
 
 
-def _by_user(snapshot: Snapshot) -> Iterator[tuple[str, list[Credential]]]:
+def _credentials_by_user(snapshot: Snapshot) -> Iterator[tuple[str, list[Credential]]]:
     """The id of each user that exists, with the user's credentials."""
     found: dict[str, list[Credential]] = {}
     for each in snapshot.table(kinds.CREDENTIAL):
@@ -161,7 +165,7 @@ def _newest_credential(own: Sequence[Credential]) -> Credential:
     return max(own, key=lambda each: (each.meta.created_index, each.id))
 
 
-def _login_time(credential: Credential) -> float:
+def _last_login_time(credential: Credential) -> float:
     """When the credential was last used to log in, or 0 if it never was."""
     is_session = credential.type in (Credential.SESSION, Credential.JOB)
     return seconds_of(credential.meta.created_at if is_session else credential.used_at)

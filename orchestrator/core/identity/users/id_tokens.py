@@ -10,7 +10,7 @@ from joserfc import jwk, jws, jwt
 from joserfc.errors import ExpiredTokenError, JoseError
 from swarm.basics.errors import Unauthenticated
 
-# Only those with public keys. With HS256, whoever knows the issuer's public key could sign.
+# Only algorithms with public keys. With HS256, whoever knows the issuer's public key could sign.
 ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "Ed25519", "EdDSA")
 LEEWAY = 60  # seconds by which clocks may differ
 _MALFORMED = (JoseError, ValueError, TypeError, LookupError, AttributeError, RecursionError)
@@ -24,7 +24,7 @@ def unverified_claims(token: str) -> dict[str, Any]:
         claims = json.loads(jws.extract_compact(token.encode()).payload)
         if isinstance(claims, dict):
             return claims
-    raise Unauthenticated("the token is no JWT; give the OIDC token as the CI system provides it")
+    raise Unauthenticated("the token is not a JWT; give the OIDC token as the CI system provides it")
 
 
 def verified_claims(token: str, key_set: dict[str, Any], *, issuer: str, audience: str, now: float) -> dict[str, Any]:
@@ -64,7 +64,7 @@ def _check_algorithm(token: str, issuer: str) -> None:
 def _signed_claims(token: str, key_set: dict[str, Any]) -> dict[str, Any] | None:
     """The token's claims, or None if no key of the set verifies its signature.
 
-    It tries each key, because a token need not name its key, and the set may have keys of unknown types."""
+    Each key is tried, because a token need not name its key, and the set may have keys of unknown types."""
     registry = jws.JWSRegistry(algorithms=ALGORITHMS, strict_check_header=False)
     keys = key_set.get("keys")
     if isinstance(keys, list):

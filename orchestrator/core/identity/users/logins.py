@@ -37,27 +37,27 @@ class Login(NamedTuple):
     how: str  # for the audit log; empty for a renewal
 
 
-def log_in_by_token(snapshot: Snapshot, shown: str, token: str, now: float) -> Login:
-    """Logs a user in with `shown`: the token of an invitation, of a session, or an API token.
+def log_in_by_token(snapshot: Snapshot, presented: str, token: str, now: float) -> Login:
+    """Logs a user in with `presented`: the token of an invitation, of a session, or an API token.
 
     Raises Unauthenticated."""
-    user, credential = credentials.verify_token(snapshot, shown, now)
+    user, credential = credentials.verify_token(snapshot, presented, now)
     if credential.type == Credential.INVITATION:
         session = new_credential(token, user, Credential.SESSION, now + IDLE_TIMEOUT, seconds_of(credential.ends_at))
         changes = [credentials.end(credential), *credentials.add(snapshot, session, now)]
         return Login(user, session, token, changes, "invitation")
     session = credentials.after_use(credential, now)
     how = "token" if session.type == Credential.TOKEN else ""
-    return Login(user, session, shown, [] if session is credential else [Update(session)], how)
+    return Login(user, session, presented, [] if session is credential else [Update(session)], how)
 
 
-def log_in_idempotently(snapshot: Snapshot, shown: str, attempt: str, now: float) -> Login:
-    """Like `log_in_by_token`, but the client can safely retry: the same secret `attempt` gets the same session.
+def log_in_idempotently(snapshot: Snapshot, presented: str, attempt: str, now: float) -> Login:
+    """Logs a user in with the token `presented`, so that the client can retry.
 
-    Raises Unauthenticated."""
-    token = _id_from(["id", shown, attempt]) + _id_from(["secret", shown, attempt])
+    The same secret `attempt` gets the same session. Raises Unauthenticated."""
+    token = _hash_to_id(["id", presented, attempt]) + _hash_to_id(["secret", presented, attempt])
     is_repeat = token[:ID_LENGTH] in snapshot.table(kinds.CREDENTIAL)
-    return log_in_by_token(snapshot, token if is_repeat else shown, token, now)
+    return log_in_by_token(snapshot, token if is_repeat else presented, token, now)
 
 
 def groups_claim(provider: IdentityProvider) -> str:
@@ -77,16 +77,16 @@ def _has_unverified_group(provider: IdentityProvider, claims: Claims) -> bool:
     return groups_claim(provider) == "email" and claims.get("email_verified", True) not in (True, "true")
 
 
-def _groups(provider: IdentityProvider, claims: Claims) -> list[Any]:
+def _claimed_groups(provider: IdentityProvider, claims: Claims) -> list[Any]:
     claimed = claims.get(groups_claim(provider))
     if not claimed or _has_unverified_group(provider, claims):
         return []
     return claimed if isinstance(claimed, list) else [claimed]
 
 
-def _account(provider: IdentityProvider, claims: Claims) -> ProviderAccount:
-    """The account that the claims describe. It keeps only the groups that are mapped: a user may be in thousands."""
-    groups = _groups(provider, claims)
+def _account_from_claims(provider: IdentityProvider, claims: Claims) -> ProviderAccount:
+    """The account that the claims describe, with only the groups that have rights here. A user may be in thousands."""
+    groups = _claimed_groups(provider, claims)
     mapped = sorted(group for group in provider.spec.groups if group in groups)
     return ProviderAccount(provider_id=provider.id, subject=claims["sub"], groups=mapped)
 
@@ -100,7 +100,7 @@ def update_groups(snapshot: Snapshot, provider: IdentityProvider, claims: Claims
 
     Commit it in its own transaction. Earlier sessions then lose a group even if this login is refused for that
     reason."""
-    user, account = _known_user(snapshot, provider, claims), _account(provider, claims)
+    user, account = _known_user(snapshot, provider, claims), _account_from_claims(provider, claims)
     if user is None or user.account == account:
         return []
     changed = copy_of(user)
@@ -123,8 +123,8 @@ def log_in_by_provider(snapshot: Snapshot, provider: IdentityProvider, claims: C
     user = _known_user(snapshot, provider, claims)
     created = []
     if user is None:
-        name = _free_name(snapshot, provider, claims)
-        user = User(id=_id_from(token), spec=UserSpec(name=name), account=_account(provider, claims))
+        name = _unused_user_name(snapshot, provider, claims)
+        user = User(id=_hash_to_id(token), spec=UserSpec(name=name), account=_account_from_claims(provider, claims))
         created.append(Create(user))
     if not any(each.admin or each.viewer or each.teams for each in granted_rights(snapshot, user)):
         reason = _why_no_rights(provider, claims)
@@ -137,13 +137,13 @@ def log_in_by_provider(snapshot: Snapshot, provider: IdentityProvider, claims: C
 
 
 def _why_no_rights(provider: IdentityProvider, claims: Claims) -> str:
-    """Explains why a user has no rights. It quotes only the user's own claims, and none of the swarm's settings."""
+    """Explains why a user has no rights. The text quotes only the user's own claims, and none of the swarm's settings."""
     claim = groups_claim(provider)
     if claim not in claims:
         return f'has no claim "{claim}", only {some_of([_quoted(name) for name in sorted(claims)], 30)}'
     if _has_unverified_group(provider, claims):
         return "has an email address that the provider has not verified"
-    groups = some_of([_quoted(group) for group in _groups(provider, claims)], 20)
+    groups = some_of([_quoted(group) for group in _claimed_groups(provider, claims)], 20)
     return f"is in no group that has rights here (the provider sent {groups or 'none'})"
 
 
@@ -151,7 +151,7 @@ def _quoted(value: object) -> str:
     return repr(value)[:MAX_QUOTED]
 
 
-def _free_name(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -> str:
+def _unused_user_name(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -> str:
     """A name for a provider's new user.
 
     Users may choose their names at the provider, so a name that is taken gets a suffix."""
@@ -162,7 +162,7 @@ def _free_name(snapshot: Snapshot, provider: IdentityProvider, claims: Claims) -
         check_user_name(name)
         if snapshot.table(kinds.USER).by_name(name) is None:
             return name
-    return f"{name}-{_id_from([provider.id, claims['sub']])[-6:]}"
+    return f"{name}-{_hash_to_id([provider.id, claims['sub']])[-6:]}"
 
 
 def user_for_job(snapshot: Snapshot, claims: Claims) -> User:
@@ -178,19 +178,25 @@ def user_for_job(snapshot: Snapshot, claims: Claims) -> User:
 
 
 def _users_trusting_job(snapshot: Snapshot, claims: Claims) -> list[User]:
-    return [user for user in snapshot.table(kinds.USER) if not user.spec.disabled and _trusts(user.spec.jobs, claims)]
+    return [
+        user
+        for user in snapshot.table(kinds.USER)
+        if not user.spec.disabled and _is_job_trusted(user.spec.jobs, claims)
+    ]
 
 
-def _trusts(trust: JobTrust, claims: Claims) -> bool:
+def _is_job_trusted(trust: JobTrust, claims: Claims) -> bool:
     return bool(trust.issuer) and claims.get("iss") == trust.issuer and not _mismatched_claims(trust, claims)
 
 
 def _mismatched_claims(trust: JobTrust, claims: Claims) -> list[str]:
-    return sorted(name for name in trust.claims if name not in claims or not _matches(claims[name], trust.claims[name]))
+    return sorted(
+        name for name in trust.claims if name not in claims or not _claim_matches(claims[name], trust.claims[name])
+    )
 
 
 def why_untrusted(snapshot: Snapshot, claims: Claims) -> str:
-    """Compares a job's claims with those of the closest user. Empty if exactly one user trusts them.
+    """Explains why a CI job with these claims cannot log in, by comparing them with the closest user's. Empty if it can.
 
     Only administrators may see the result, because anybody can send a token."""
     if len(names := sorted(user.spec.name for user in _users_trusting_job(snapshot, claims))) > 1:
@@ -209,7 +215,7 @@ def why_untrusted(snapshot: Snapshot, claims: Claims) -> str:
     return f"user {closest.name!r} is disabled" if closest.disabled else ""
 
 
-def _matches(value: Any, pattern: str) -> bool:
+def _claim_matches(value: Any, pattern: str) -> bool:
     """Whether a claim's value matches the pattern, in which only `*` is special."""
     return fnmatchcase(value if isinstance(value, str) else json.dumps(value), re.sub(r"[?\[]", r"[\g<0>]", pattern))
 
@@ -219,7 +225,7 @@ def log_in_job(snapshot: Snapshot, claims: Claims, token: str, now: float) -> Lo
 
     Raises Unauthenticated. The session's id is a hash of the claims, so a token works only once, even if it is encoded
     differently."""
-    user, session_id = user_for_job(snapshot, claims), _id_from(claims)
+    user, session_id = user_for_job(snapshot, claims), _hash_to_id(claims)
     if session_id in snapshot.table(kinds.CREDENTIAL):
         raise Unauthenticated("the job's token was used already; request a new one for each login")
     if not claims["exp"] < now + MAX_JOB_TOKEN_VALIDITY:
@@ -230,5 +236,5 @@ def log_in_job(snapshot: Snapshot, claims: Claims, token: str, now: float) -> Lo
     return Login(user, session, token, credentials.add(snapshot, session, now), f"job {claims['sub'][:200]}")
 
 
-def _id_from(value: object) -> str:
+def _hash_to_id(value: object) -> str:
     return format_id(int.from_bytes(hashlib.sha256(json.dumps(value, sort_keys=True).encode()).digest()[:16]))

@@ -58,7 +58,7 @@ class _Client(NamedTuple):
 
 
 @lru_cache(maxsize=8)
-def _tls(ca_pem: str) -> SSLContext:
+def _tls_context(ca_pem: str) -> SSLContext:
     context = client_context()
     if ca_pem:
         context.load_verify_locations(cadata=b"".join(ders_of(ca_pem.encode())))
@@ -77,7 +77,7 @@ class Issuer:
 
     @classmethod
     async def discover(cls, url: str, ca_pem: str) -> Issuer:
-        issuer = cls(url, await asyncio.to_thread(_tls, ca_pem), {})
+        issuer = cls(url, await asyncio.to_thread(_tls_context, ca_pem), {})
         issuer.settings = await issuer.request(f"{url.rstrip('/')}/.well-known/openid-configuration")
         if (own := issuer.settings.get("issuer")) != url:
             raise issuer.failure(f"calls itself {str(own)[:200]!r}")
@@ -117,7 +117,7 @@ class Issuer:
                 if response.status == 200 or (form and "error" in document):
                     return document
                 said = explanation(document)
-        raise self.failure(f"sent no response of OpenID Connect (HTTP {response.status}{said and ', '}{said})")
+        raise self.failure(f"sent a response that is not OpenID Connect (HTTP {response.status}{said and ', '}{said})")
 
     def failure(self, problem: str) -> FailedPrecondition:
         return IssuerFailure(f"the issuer {self.url} {problem}")
@@ -136,16 +136,16 @@ async def find_issuer_problem(spec: IdentityProviderSpec) -> str:
 
 
 async def start_login(spec: IdentityProviderSpec, redirect_uri: str) -> StartLoginResponse:
-    """Starts a login at the provider. Without a `redirect_uri`, it uses the device flow."""
+    """Starts a login at the provider. Without a `redirect_uri`, the device flow is used."""
     issuer = await Issuer.discover(spec.issuer, spec.ca_pem)
-    client = _client(spec, device=not redirect_uri)
+    client = _oauth_client(spec, device=not redirect_uri)
     if spec.callback_host:
         redirect_uri = redirect_uri.replace("http://127.0.0.1:", f"http://{spec.callback_host}:", 1)
     grant = ProviderGrant(provider=spec.name, redirect_uri=redirect_uri, verifier=secrets.token_urlsafe(32))
     asked = {
         "client_id": client.id,
         "scope": " ".join(dict.fromkeys(("openid", "profile", "email", *spec.scopes))),
-        "code_challenge": _digest(grant.verifier),
+        "code_challenge": _base64_sha256(grant.verifier),
         "code_challenge_method": "S256",
     }
     if redirect_uri:
@@ -153,9 +153,9 @@ async def start_login(spec: IdentityProviderSpec, redirect_uri: str) -> StartLog
         asked |= {"response_type": "code", "redirect_uri": redirect_uri, "state": state, "nonce": _nonce(grant)}
         url += ("&" if "?" in url else "?") + urlencode(asked)
         return StartLoginResponse(url=url, grant=grant, state=state, valid_seconds=LOGIN_SECONDS)
-    device = await _post(issuer, client, "device_authorization_endpoint", asked)
+    device = await _post_as_client(issuer, client, "device_authorization_endpoint", asked)
     if device.get("error"):
-        raise _refusal(issuer, spec, device)
+        raise _error_for_refusal(issuer, spec, device)
     try:
         grant.device_code = device["device_code"]
         return StartLoginResponse(
@@ -178,12 +178,12 @@ async def finish_login(
         form = {"grant_type": "urn:ietf:params:oauth:grant-type:device_code", "device_code": grant.device_code}
     else:
         form = {"grant_type": "authorization_code", "code": grant.code, "redirect_uri": grant.redirect_uri}
-    client = _client(spec, device=bool(grant.device_code))
-    tokens = await _post(issuer, client, "token_endpoint", {**form, "code_verifier": grant.verifier})
+    client = _oauth_client(spec, device=bool(grant.device_code))
+    tokens = await _post_as_client(issuer, client, "token_endpoint", {**form, "code_verifier": grant.verifier})
     if grant.device_code and tokens.get("error") in ("authorization_pending", "slow_down"):
         raise Pending(tokens["error"] == "slow_down")
     if tokens.get("error"):
-        raise _refusal(issuer, spec, tokens)
+        raise _error_for_refusal(issuer, spec, tokens)
     claims = await issuer.verify(str(tokens.get("id_token")), client.id, now)
     if not grant.device_code and claims.get("nonce") != _nonce(grant):
         raise Unauthenticated("the provider's code belongs to another login; log in again")
@@ -197,7 +197,7 @@ async def finish_login(
     return more | claims
 
 
-def _client(spec: IdentityProviderSpec, *, device: bool) -> _Client:
+def _oauth_client(spec: IdentityProviderSpec, *, device: bool) -> _Client:
     if device and spec.device_client_id:
         return _Client(spec.device_client_id, spec.device_client_secret, device)
     return _Client(spec.client_id, spec.client_secret, device)
@@ -223,7 +223,7 @@ def _client_auth_options(client: _Client, methods: object) -> list[tuple[Json, s
     return [in_form, (named, basic)] if "client_secret_post" in offered else [(named, basic)]
 
 
-async def _post(issuer: Issuer, client: _Client, endpoint: str, form: Json) -> Json:
+async def _post_as_client(issuer: Issuer, client: _Client, endpoint: str, form: Json) -> Json:
     """Sends a form with the client's credentials. If the provider refuses each way to send them, returns its first error."""
     refusals = []
     for fields, authorization in _client_auth_options(
@@ -236,7 +236,7 @@ async def _post(issuer: Issuer, client: _Client, endpoint: str, form: Json) -> J
     return refusals[0]
 
 
-def _refusal(issuer: Issuer, spec: IdentityProviderSpec, response: Json) -> SwarmError:
+def _error_for_refusal(issuer: Issuer, spec: IdentityProviderSpec, response: Json) -> SwarmError:
     said = explanation(response, hidden=(spec.client_secret, spec.device_client_secret))
     match response["error"]:
         case "slow_down" | "rate_limit_exceeded":
@@ -249,9 +249,9 @@ def _refusal(issuer: Issuer, spec: IdentityProviderSpec, response: Json) -> Swar
 
 
 def _nonce(grant: ProviderGrant) -> str:
-    """The login's nonce. It ties the authorization code to this login, even if the provider ignores PKCE."""
-    return _digest(f"nonce {grant.verifier}")
+    """The login's nonce, which ties the authorization code to this login, even if the provider ignores PKCE."""
+    return _base64_sha256(f"nonce {grant.verifier}")
 
 
-def _digest(text: str) -> str:
+def _base64_sha256(text: str) -> str:
     return base64.urlsafe_b64encode(hashlib.sha256(text.encode()).digest()).rstrip(b"=").decode()

@@ -1,7 +1,7 @@
 """The cookies that let a logged-in user open routes that have the option `login`. Pure.
 
-The cookies are stored in the user's session, so they end with it. `orchestrator.console.access.site_login` describes
-the steps of such a login.
+The browser first gets a one-time *code*, and exchanges it for a site's cookie. The cookies are stored in the user's
+session, so they end with it. `orchestrator.console.access.site_login` describes the steps of such a login.
 """
 
 import re
@@ -34,8 +34,8 @@ def add_code(snapshot: Snapshot, request: CreateSiteCodeRequest, code: str, now:
     host = request.host
     if not re.fullmatch(r"[a-z0-9._-]{1,253}", host):
         raise InvalidArgument("the host is not a domain")
-    session = _session_of(snapshot, code)
-    teams, admitted = _login_of(snapshot, session).teams, _admitted_teams(snapshot, host)
+    session = _session_of_code(snapshot, code)
+    teams, admitted = _user_and_teams_of_session(snapshot, session).teams, _admitted_teams(snapshot, host)
     if not admitted or (ADMINS not in teams and admitted.isdisjoint(teams)):
         raise PermissionDenied(f"your teams may not open {host}; ask an administrator")
     cookies = [each for each in session.site_cookies if seconds_of(each.expires_at) > now]
@@ -53,7 +53,7 @@ def redeem_code(snapshot: Snapshot, request: RedeemSiteCodeRequest, now: float) 
     Raises Unauthenticated. A request may be repeated, but never with another cookie."""
     if not re.fullmatch(r"[0-9A-F]{64}", request.digest):
         raise InvalidArgument("digest: give the SHA-256 of the cookie, in hexadecimal capitals")
-    session = copy_of(_session_of(snapshot, request.code))
+    session = copy_of(_session_of_code(snapshot, request.code))
     wanted = _code_digest(request.code, request.host, request.state)
     for cookie in session.site_cookies:
         if cookie.code_digest == wanted and seconds_of(cookie.expires_at) > now:
@@ -73,18 +73,18 @@ def proxy_login(snapshot: Snapshot, session_id: str) -> ProxyLogin | None:
     session = snapshot.table(kinds.CREDENTIAL).get(session_id)
     if session is None or not session.site_cookies:
         return None
-    login = _login_of(snapshot, session)
+    login = _user_and_teams_of_session(snapshot, session)
     for cookie in session.site_cookies:
         if cookie.digest and cookie.expires_at.seconds <= session.expires_at.seconds:  # else the session was ended
             login.cookies.add(host=cookie.host, digest=cookie.digest, expires_at=cookie.expires_at)
     return login if login.teams and login.cookies else None
 
 
-def _session_of(snapshot: Snapshot, code: str) -> Credential:
+def _session_of_code(snapshot: Snapshot, code: str) -> Credential:
     return snapshot.table(kinds.CREDENTIAL).get(code.partition(".")[0]) or Credential()
 
 
-def _login_of(snapshot: Snapshot, session: Credential) -> ProxyLogin:
+def _user_and_teams_of_session(snapshot: Snapshot, session: Credential) -> ProxyLogin:
     user = snapshot.table(kinds.USER).get(session.user_id)
     if user is None or user.spec.disabled:
         return ProxyLogin()

@@ -83,7 +83,7 @@ def check_provider_update(snapshot: Snapshot, old: IdentityProviderSpec, new: Id
 
 
 def check_teams_exist(snapshot: Snapshot, spec: UserSpec | IdentityProviderSpec) -> None:
-    for team in sorted(_teams(spec)):
+    for team in sorted(_granted_teams(spec)):
         if snapshot.table(kinds.TEAM).by_name(team) is None:
             raise NotFound(f"team {team[:80]!r} was not found; `swarmctl team ls` lists the teams")
 
@@ -91,16 +91,18 @@ def check_teams_exist(snapshot: Snapshot, spec: UserSpec | IdentityProviderSpec)
 def check_no_members(snapshot: Snapshot, team: Team) -> None:
     """Raises InUse if users or groups belong to the team, because a later team of the same name would inherit them."""
     name = team.spec.name
-    if users := sorted(each.spec.name for each in snapshot.table(kinds.USER) if name in _teams(each.spec)):
+    if users := sorted(each.spec.name for each in snapshot.table(kinds.USER) if name in _granted_teams(each.spec)):
         raise InUse(
             f'team "{name}" has members ({some_of(users)}); run `swarmctl user update --team-rm {name} USER` first'
         )
     for provider in snapshot.table(kinds.PROVIDER):
-        if name in _teams(provider.spec):
-            raise InUse(f'a group is mapped to team "{name}"; run `{_unmap_command(provider.spec, name)}` first')
+        if name in _granted_teams(provider.spec):
+            raise InUse(
+                f'a group is mapped to team "{name}"; run `{_command_to_unmap_team(provider.spec, name)}` first'
+            )
 
 
-def _unmap_command(spec: IdentityProviderSpec, team: str) -> str:
+def _command_to_unmap_team(spec: IdentityProviderSpec, team: str) -> str:
     """The command that removes the team from the groups of a provider.
 
     `--group-rm` removes all rights of a group, so the command grants the other ones again."""
@@ -115,6 +117,6 @@ def _unmap_command(spec: IdentityProviderSpec, team: str) -> str:
     return swarmctl("provider update --group-rm {} --group {} --admin-group {} {}", groups, kept, admins, spec.name)
 
 
-def _teams(spec: UserSpec | IdentityProviderSpec) -> set[str]:
+def _granted_teams(spec: UserSpec | IdentityProviderSpec) -> set[str]:
     rights: Iterable[Rights] = [spec.rights] if isinstance(spec, UserSpec) else spec.groups.values()
     return {membership.team for each in rights for membership in each.teams}

@@ -554,9 +554,7 @@ async def test_a_subnet_that_a_node_is_in_is_refused(api: Api) -> None:
     worker = copy_of(await add_node(api, "w1", types_pb2.NODE_ROLE_WORKER, 2))
     worker.description.address = "198.18.0.4"
     await api.transactions.commit([Update(worker)])
-    with pytest.raises(
-        InvalidArgument, match=r'"n7": 198.18.0.0/24 has the address 198.18.0.4 of node "host-w1" in it'
-    ):
+    with pytest.raises(InvalidArgument, match=r'"n7": 198.18.0.0/24 contains the address 198.18.0.4 of node "host-w1"'):
         await new_network(api, name="n7", subnet="198.18.0.0/24")
     await new_network(api, name="n7", subnet="198.18.1.0/24")
 

@@ -34,7 +34,7 @@ def test_settings_are_stored_and_reset(managers: ServedApi, swarmctl: Swarmctl, 
 
     assert swarmctl("swarm", "update", *flags, f"--acme-ca={file}", "--no-acme-check")[0] == 0
     assert managers.api.snapshot.cluster.spec.acme == AcmeSpec(**given, ca_pem=ca, skip_check=True)
-    assert "is used for wildcards" in swarmctl("secret", "rm", "dns")[1]
+    assert "is used for wildcard certificates" in swarmctl("secret", "rm", "dns")[1]
     assert f"--acme-ca={ca}" in SwarmFlags(acme_ca=str(file)).words()  # another host lacks the file
 
     swarmctl("swarm", "update", *(flag.partition("=")[0] + "=" for flag in flags), "--acme-ca=", "--acme-check")

@@ -156,7 +156,7 @@ async def test_a_locked_manager_is_recovered_with_its_unlock_key(hosts: Callable
 
     words = [*MODULE, "recover", *host.common, "--hostname", host.name]
     refused = await run(words, stdin=b"\n", check=False)
-    assert "no unlock key" in refused.complaint
+    assert "not an unlock key" in refused.complaint
     await run(words, stdin=f"{key}\n".encode())
     await host.start()
     await unlock(host, key)

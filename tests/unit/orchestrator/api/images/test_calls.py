@@ -253,7 +253,7 @@ def test_a_swarm_with_a_default_registry_asks_that(swarm: Swarm) -> None:
         (f"web@{ONE}", [ONE], "w1", InvalidArgument, "write NAME or NAME:TAG"),
         ("web", [], "w1", InvalidArgument, "1 to 16 images"),
         ("web", ["web:1"], "w1", InvalidArgument, "64 hexadecimal digits"),
-        ("web", [ONE, TWO], "w1", InvalidArgument, "one variant for each platform"),
+        ("web", [ONE, TWO], "w1", InvalidArgument, "each platform only once"),
         ("web", [DIGEST], "w1", NotFound, 'node "w1": image .* is not on this node'),
     ],
 )

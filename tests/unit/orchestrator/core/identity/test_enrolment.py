@@ -132,7 +132,7 @@ async def test_a_repeated_join_returns_no_certificate_of_a_role_that_the_token_d
         node_id = (await call_join(cluster, manager, request)).node_id
         node = with_role(cluster.store.snapshot().nodes[node_id], MANAGER)
         await cluster.transactions.commit([Update(node)])
-        with pytest.raises(grpc.aio.AioRpcError, match="has another role since; join again"):
+        with pytest.raises(grpc.aio.AioRpcError, match="its role has changed; join again"):
             await call_join(cluster, manager, request)
 
 
@@ -378,7 +378,7 @@ async def test_a_manager_that_is_demoted_while_it_locks_its_keys_can_be_promoted
         await renewal(files, address).renew()
         await want_role(cluster, joined.node_id, WORKER)
         await cluster.transactions.commit([Update(with_role(cluster.store.snapshot().nodes[joined.node_id], WORKER))])
-        with pytest.raises(PermissionDenied, match="is no manager"):
+        with pytest.raises(PermissionDenied, match="is not a manager"):
             await renew_at(address, files.read(), new_key_and_request("agent").csr_pem, for_agent=True)
         assert (await renewal(files, address).renew()).role is Role.WORKER
         await want_role(cluster, joined.node_id, MANAGER)

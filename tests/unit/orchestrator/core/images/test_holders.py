@@ -346,4 +346,4 @@ def test_deployments_and_previews_leave_nothing_that_grows() -> None:
         deploy_many(swarm, range(number, number + 4))
         swarm.remove_service("preview")
         sizes.append(sum(each.ByteSize() for each in (*catalog.table(swarm.snapshot), *swarm.snapshot.nodes)))
-    assert max(sizes[60:]) < 1.05 * max(sizes[30:40]) and len(swarm.controller._wakes) < 100
+    assert max(sizes[60:]) < 1.05 * max(sizes[30:40]) and len(swarm.controller._next_check_at) < 100
