@@ -61,18 +61,17 @@ class Outgoing:
 
     async def _send(self, image_id: str, wanted: ImageReference, auth: str) -> AsyncGenerator[str]:
         """buildah pushes, unless our own client can reuse layers, and the registry takes its uploads."""
-        from agent.images.upload import ImageUpload  # loads the HTTP client
+        from agent.images.upload import ImageUpload, NothingToReuse  # loads the HTTP client
 
         if not wanted.digest and not self._access.needs_buildah():
-            layers, line = await self._storage.intact_layers(), ""
-            with suppress(Unsupported):
+            layers = await self._storage.intact_layers()
+            with suppress(NothingToReuse, Unsupported):
                 async with (
                     self._access.pushing(wanted, auth) as client,
                     aclosing(ImageUpload(self._storage, layers, image_id, wanted, client).run()) as lines,
                 ):
                     async for line in lines:
                         yield line
-            if isinstance(line, PushResult):
                 return
         digest_file = self._buildah.temporary / f"digest-{secrets.token_hex(16)}"
         try:

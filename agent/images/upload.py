@@ -37,6 +37,10 @@ MAX_SOURCES = 3  # known blobs that are tried for each layer
 _RETRIES = Backoff(first=0.5, attempts=3)
 
 
+class NothingToReuse(Exception):
+    """The registry has none of the image's known layers, so buildah would send no more than we do."""
+
+
 @dataclass(frozen=True)
 class ImageUpload:
     """One push. `client` talks to the repository of `wanted`. `image_id` is hexadecimal."""
@@ -48,11 +52,11 @@ class ImageUpload:
     client: Client
 
     async def run(self) -> AsyncGenerator[str]:
-        """Yields progress, and last a `PushResult`. Yields nothing if no layer can be reused. Raises SwarmError."""
+        """Yields progress, and last a `PushResult`. Raises NothingToReuse before any progress, or SwarmError."""
         config = configuration(self.layers, self.image_id)
         diff_ids = json.loads(config)["rootfs"].get("diff_ids") or []
         if not (blobs := await self._reused(diff_ids)):
-            return
+            raise NothingToReuse
         async with self.storage.prune_lock.shared():
             for diff_id in dict.fromkeys(diff_ids):
                 if diff_id in blobs:
