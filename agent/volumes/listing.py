@@ -182,7 +182,8 @@ def _find_changed_paths(root: str, known: _EntriesByDirectory) -> Iterator[bytes
 
 
 def main(command: str, root: str, descriptor: str, *arguments: str) -> None:
-    """* `list ROOT DESCRIPTOR BEFORE [INODE...]` writes a list to the descriptor. The last arguments are those of `Settled`.
+    """* `list ROOT DESCRIPTOR BEFORE [INODE...]` writes a list to the descriptor. The last arguments are those of
+      `Settled`.
     * `compare ROOT DESCRIPTOR INDEX SHARES` reads a share of a list. For each line of its input, it prints a line with a number
       and then so many bytes: the paths that have changed or are gone. The root is `.` there."""
     if command == "list":

@@ -3,8 +3,8 @@
 Files are compared in *pieces* of 64 KiB. A *round* of replication updates the copy, and briefly freezes the containers.
 
 A *scan* reads each piece of the volume while the containers run, and asks the receiver for the same piece of the copy. A piece
-that does not match may only have changed since the last round. So it becomes a *suspect*, and `judge` decides after the next
-round:
+that does not match may only have changed since the last round. So it becomes a *suspect*, and `judge` decides
+after the next round:
 
 * If the copy has caught up, the piece is right.
 * If the volume's file was the same before and after that round, the copy is wrong.
