@@ -51,6 +51,7 @@ from orchestrator.features.findings.cluster.leaderless import missing_tasks
 from orchestrator.features.findings.cluster.managers import voters
 from orchestrator.features.findings.finding import STEP
 from orchestrator.features.findings.observer import Observer
+from orchestrator.features.findings.scope import find_scope, findings_in_scope
 from orchestrator.features.findings.storage.backups import backup_ages
 from orchestrator.features.findings.teams import visible_findings
 from orchestrator.features.forecast.maintenance import maintenance_of
@@ -108,7 +109,8 @@ class OverviewService(OverviewServicer):
         if not observed.consensus.leader_id:
             observed = replace(observed, answers=await ask_what_runs(snapshot, self.agent_channel))
         now = self.clock.wall()
-        status = await run_scan(snapshot, partial(status_of, observed=observed, now=now, caller=current_peer()))
+        read = partial(status_of, observed=observed, now=now, caller=current_peer(), reference=request.reference)
+        status = await run_scan(snapshot, read)
         self.observer.dates.stamp(status.findings, now)
         return status
 
@@ -282,16 +284,22 @@ class EventRecorder:
 
 
 def status_of(
-    snapshot: Snapshot, observed: Observed, now: float, caller: Peer = LOCAL_PEER
+    snapshot: Snapshot, observed: Observed, now: float, caller: Peer = LOCAL_PEER, reference: str = ""
 ) -> overview_pb2.GetStatusResponse:
-    """The swarm's status as the caller may see it. `now` is the wall-clock time."""
-    services = [service for service in visible_snapshot(snapshot, caller).services if not service.removing]
+    """The swarm's status as the caller may see it. `now` is the wall-clock time.
+
+    With the `reference` of a stack or a service, it covers only that. Raises NotFound, InvalidArgument (ambiguous)."""
+    visible = visible_snapshot(snapshot, caller)
+    scope = find_scope(visible, reference) if reference else None
+    services = [service for service in (scope.services if scope else visible.services) if not service.removing]
     status = overview_pb2.GetStatusResponse(
         leader=snapshot.nodes.name_of(observed.consensus.leader_id),
         managers=len(voters(observed.consensus)),
         nodes=len(snapshot.nodes),
         services=len(services),
         only_teams=is_team_member(caller),
+        stack=scope.stack if scope else "",
+        service=scope.services[0].spec.name if scope and not scope.stack else "",
     )
     guard = observed.own_faults.guard
     with guard("the summary of the swarm"):
@@ -301,8 +309,10 @@ def status_of(
             with guard(STEP, kinds.SERVICE, service.id):
                 status.running_tasks += counts.of(service).running - missing[service.id]
         status.encryption.CopyFrom(views.encryption(snapshot))
-        status.backups.extend(each for each in backup_ages(snapshot, now) if sight.sees("stack", each.name))
-    status.findings.extend(
-        visible_findings(snapshot, all_findings(snapshot, observed, now), caller, now)[:MAX_FINDINGS]
-    )
+        ages = (each for each in backup_ages(snapshot, now) if sight.sees("stack", each.name))
+        status.backups.extend(each for each in ages if not scope or each.name == scope.backup_name)
+    findings = visible_findings(snapshot, all_findings(snapshot, observed, now), caller, now)
+    if scope:
+        findings = findings_in_scope(snapshot, findings, scope, has_leader=bool(observed.consensus.leader_id))
+    status.findings.extend(findings[:MAX_FINDINGS])
     return status

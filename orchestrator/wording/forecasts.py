@@ -4,20 +4,20 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 
 from swarm.basics.names import some_of
-from swarm.rules.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN
+from swarm.rules.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNAFFECTED, UNKNOWN, describe_lost_writes
 from swarm.specs.scheduling.schedules import show_time
 from swarm.v1.overview_pb2 import Effect, Finding, Forecast
 
 MAX_EXPLAINED = 5  # effects of one type and outcome
 _VERBS = {
-    NEEDS_PERSON: "does not return by itself",
-    LOSES_DATA: "is back by itself",
-    UNKNOWN: "has an unknown outcome",
-    RETURNS: "is back by itself",
-    UNAFFECTED: "keeps serving",
+    NEEDS_PERSON: "would not return by itself",
+    LOSES_DATA: "would return by itself",
+    UNKNOWN: "would have an unknown outcome",
+    RETURNS: "would return by itself",
+    UNAFFECTED: "would keep serving",
 }
 _BAD = (NEEDS_PERSON, LOSES_DATA)
-_NO_QUORUM = "The managers have no quorum, so they replace no tasks"
+_NO_QUORUM = "The managers would have no quorum, so they would replace no tasks"
 
 
 def forecast_findings(forecast: Forecast) -> list[Finding]:
@@ -44,9 +44,9 @@ def outcomes(forecast: Forecast) -> Iterator[str]:
         yield _NO_QUORUM
     for each in forecast.effects:
         if each.reason:
-            loss = ", and loses data" if each.outcome == LOSES_DATA else ""
-            stay = ", and a task of it stays on the node" if each.is_left_running else ""
-            yield f"{each.type} {each.name} is affected, and {_VERBS.get(each.outcome, each.outcome)}{loss}{stay}"
+            loss = ", and lose data" if each.outcome == LOSES_DATA else ""
+            stay = ", and a task of it would stay on the node" if each.is_left_running else ""
+            yield f"{each.type} {each.name} would be affected, and {_VERBS.get(each.outcome, each.outcome)}{loss}{stay}"
 
 
 def statement(finding: Finding) -> str:
@@ -77,8 +77,10 @@ def _sentence(effect: Effect) -> str:
     text = _VERBS.get(effect.outcome, effect.outcome)
     if effect.seconds and effect.outcome != UNKNOWN:
         text += f" after {effect.seconds} s"
-    if effect.HasField("data_since"):
-        text += f", and loses at most the data since {show_time(effect.data_since.seconds, '')}"
+    if effect.lost_seconds:
+        text += f", and would lose {describe_lost_writes(effect.lost_seconds)}"
+    elif effect.HasField("data_since"):  # managers of the previous release send no estimate
+        text += f", and would lose at most the writes since {show_time(effect.data_since.seconds, '')}"
     elif effect.outcome == LOSES_DATA:
-        text += ", and loses all data"
+        text += ", and would lose all its data"
     return f"{text}: {effect.reason}"

@@ -45,7 +45,7 @@ def test_only_a_restore_or_a_promotion_ends_the_wait(
         lab.kill("w1")
         eventually(lambda: status().count("waits for its data") == 2)
         lab.swarmctl("node", "rm", "--force", "w1")
-        eventually(lambda: status().count("which was removed from the swarm") >= 2)
+        eventually(lambda: "which was removed from the swarm" in status() and "which is gone" in status())
         again = lab.run("stack", "deploy", "-c", str(file), "shop", timeout=30)
         assert again.returncode == 7 and "volume promote --empty" in again.stderr
 

@@ -5,10 +5,9 @@ from collections.abc import Iterable, Sequence
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import is_superseded_volume
 from swarm.rules.volume_versions import is_left_behind
-from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL
+from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL, REPORT_INTERVAL
 from swarm.v1 import types_pb2 as types
 
-REPORT_INTERVAL = 120.0  # seconds between two reports that differ only in times; each costs the managers a log entry
 OVERDUE = 5.0  # seconds by which a copy may be late before its primary node seems lost
 
 

@@ -22,7 +22,8 @@ _TEXTS = {
         "ContainerStatus": "container_id image_digest",
         "Event": "type action id",
         "Expectation": "front_id",
-        "Finding": "type name problem advice kind severity",
+        "Finding": "type name problem short_problem advice kind severity",
+        "FindingKey": "type name kind",
         "DiagnoseResponse": "nodes",
         "GetStatusResponse": "leader",
         "HostProblem": "kind problem advice",
@@ -55,7 +56,7 @@ _EVENT_ATTRIBUTES = frozenset((
     "name", "service", "node", "exitCode", "error", "reason", "term", "leader", "state", "availability", "role", "image",
     "updatestate", "stopped", "replicas", "canary",
 ))  # fmt: skip
-_SENTENCES = frozenset({"problem", "advice", "message", "error", "reason", "failure"})
+_SENTENCES = frozenset({"problem", "short_problem", "advice", "message", "error", "reason", "failure"})
 _SETTINGS = frozenset({"env", "command", "args", "test", "labels", "engine_labels", "options"})
 MIN_LENGTH = 6  # a shorter value, such as "true" or "8080", is a word of many sentences
 

@@ -14,6 +14,7 @@ from textual.widgets import DataTable, Footer, Input, Static
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.watching.logs import LogScreen
 from orchestrator.cli.watching.source import COLUMNS, MAX_ROWS, Query, ViewData, WatchRow, summary
+from orchestrator.wording.findings import count_problems
 from orchestrator.wording.words import plural, shorten, visible
 
 VIEWS = tuple(COLUMNS)
@@ -137,7 +138,7 @@ class WatchApp(App[None]):
         data = self._data
         if data is None:
             return
-        problems = sum(not finding.note for finding in data.status.findings)
+        problems = count_problems(data.status.findings)
         text = Text(f"{visible(data.status.leader)} leads: {summary(data.status)}")
         text.append(
             f", {plural(problems, 'problem')}" if problems else ", healthy", "red bold" if problems else "green"

@@ -12,6 +12,7 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.objects.task_table import in_order, task_row
 from orchestrator.client.session import Session
 from orchestrator.wording import words
+from orchestrator.wording.findings import EFFECT_MARK, group_by_cause
 from orchestrator.wording.health import service_problems
 from orchestrator.wording.objects import manager_statuses, name_of
 
@@ -97,13 +98,13 @@ class SwarmReader:
         return rows
 
     def _problems(self, status: overview.GetStatusResponse) -> list[WatchRow]:
-        rows = []
-        for number, finding in enumerate(status.findings):
-            style = "" if finding.note else "red"
-            cells = (Cell(finding.type), Cell(finding.name, "bold"), Cell(finding.problem, style))
-            rows.append(
-                WatchRow(str(number), cells, finding.name if finding.type == "service" else "", _detail(finding))
-            )
+        rows: list[WatchRow] = []
+        for cause, effects in group_by_cause(status.findings):
+            for finding in (cause, *effects):
+                type_ = finding.type if finding is cause else f"{EFFECT_MARK} {finding.type}"
+                cells = (Cell(type_), Cell(finding.name, "bold"), Cell(finding.problem, "" if finding.note else "red"))
+                service = finding.name if finding.type == "service" else ""
+                rows.append(WatchRow(str(len(rows)), cells, service, _detail(finding)))
         return rows
 
 

@@ -13,7 +13,7 @@ from orchestrator.console.dashboards import exported
 from orchestrator.console.dashboards.reading import DashboardChoice, seconds_in
 from orchestrator.console.health import BAD, WAIT
 from orchestrator.console.markup import Content, Markup, Page, Region, breakable, moment, prose, tag
-from orchestrator.console.pages.overview import MAX_FINDINGS, finding_row
+from orchestrator.console.pages.overview import first_findings
 from orchestrator.console.pages.parts import Row, block, heading, link_button, pill, table
 from orchestrator.console.paths import dashboard_path, log_path, node_path, service_path, stack_path
 from orchestrator.console.rights import Rights
@@ -78,10 +78,7 @@ def _problems(choice: DashboardChoice, found: Dashboard, findings: Sequence[Find
     own = [
         each for each in findings if not each.note and (choice.type == "swarm" or (each.type, each.name) in subjects)
     ]
-    return (
-        tag("ul", (finding_row(each, rights) for each in own[:MAX_FINDINGS]), class_="findings") if own else None,
-        tag("p", tag("a", f"Show all {len(own)}", href="findings")) if len(own) > MAX_FINDINGS else None,
-    )
+    return first_findings(own, rights)
 
 
 def _text(figure: Dashboard.Figure) -> str:

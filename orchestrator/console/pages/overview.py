@@ -24,6 +24,7 @@ from orchestrator.console.traffic import routes_line
 from orchestrator.console.usage import TaskUsage, meters
 from orchestrator.wording import words
 from orchestrator.wording.encryption import coverage
+from orchestrator.wording.findings import FindingGroup, count_problems, group_by_cause
 from orchestrator.wording.health import expected_of
 from orchestrator.wording.objects import name_of, problem_of
 
@@ -90,19 +91,16 @@ def verdict(cluster: Cluster) -> Badge:
         return Badge(BAD, "!", "The managers have no leader: nothing can change until most of them run")
     if cluster.findings is None:
         return Badge(WAIT, "?", "The leader does not report the swarm's health")
-    if problems := [finding for finding in cluster.findings if not finding.note]:
-        return Badge(BAD, "!", words.plural(len(problems), "problem"))
+    if problems := count_problems(cluster.findings):
+        return Badge(BAD, "!", words.plural(problems, "problem"))
     return Badge(GOOD, "✓", "The swarm is healthy" if cluster.rights.sees_all else "Your services are healthy")
 
 
 def headline(cluster: Cluster) -> Markup:
     """The most urgent findings, and the forecast."""
-    findings = cluster.findings or ()
-    rows = (finding_row(each, cluster.rights) for each in findings[:MAX_FINDINGS])
     return tag(
         "div",
-        tag("ul", *rows, class_="findings") if findings else None,
-        tag("p", tag("a", f"Show all {len(findings)}", href="findings")) if len(findings) > MAX_FINDINGS else None,
+        first_findings(cluster.findings or (), cluster.rights),
         tag("p", f"Forecast: {cluster.forecast}.") if cluster.forecast else None,
         id="summary",
     )
@@ -134,24 +132,44 @@ def _tile(name: Content, value: Content, detail: str) -> Markup:
 
 def findings_page(findings: Sequence[Finding] | None, rights: Rights = ADMIN) -> Page:
     nothing = "The leader does not respond." if findings is None else "No problems."
-    rows = [finding_row(each, rights) for each in findings or ()]
+    rows = [_group_row(each, rights) for each in group_by_cause(findings or ())]
     listed = tag("ul", *rows, id="all", class_="findings") if rows else tag("p", nothing, id="all")
     return titled("Findings", Region("findings", {"all": listed}))
 
 
-def finding_row(finding: Finding, rights: Rights) -> Markup:
+def first_findings(findings: Sequence[Finding], rights: Rights) -> Content:
+    """The most urgent findings with their first effects, and a link to the page with all if some are left out."""
+    groups = group_by_cause(findings)
+    shown = [FindingGroup(cause, effects[:MAX_FINDINGS]) for cause, effects in groups[:MAX_FINDINGS]]
+    return (
+        tag("ul", (_group_row(each, rights) for each in shown), class_="findings") if shown else None,
+        tag("p", tag("a", f"Show all {len(findings)}", href="findings")) if shown != groups else None,
+    )
+
+
+def _group_row(group: FindingGroup, rights: Rights) -> Markup:
+    effects = (tag("li", _statement(each, rights), _advice(each) if each.advice else None) for each in group.effects)
+    return tag(
+        "li",
+        _statement(group.cause, rights),
+        tag("p", since_and_logs(group.cause), class_="note"),
+        _advice(group.cause),
+        tag("ul", effects, class_="caused", aria_label="Effects") if group.effects else None,
+        class_="wait" if group.cause.note else "bad",
+    )
+
+
+def _advice(finding: Finding) -> Markup:
+    return tag("p", prose(finding.advice), class_="note")
+
+
+def _statement(finding: Finding, rights: Rights) -> Markup:
     paths = _PAGES | (_NODE_PAGES if rights.may_open("node") else {})
     name: Markup | str = finding.name
     if finding.name and finding.type in paths:
         name = tag("a", finding.name, href=paths[finding.type](finding.name))
     subject = (finding.type, " ", name, " ") if finding.name else ()
-    return tag(
-        "li",
-        tag("p", *subject, finding.problem),
-        tag("p", since_and_logs(finding), class_="note"),
-        tag("p", prose(finding.advice), class_="note"),
-        class_="wait" if finding.note else "bad",
-    )
+    return tag("p", *subject, finding.problem)
 
 
 def since_and_logs(finding: Finding) -> Markup:

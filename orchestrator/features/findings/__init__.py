@@ -4,8 +4,8 @@ Each finding says what is wrong, where, since when, how urgent it is, and what t
 what the leading manager observes (`Observed`). May import `controllers`, `identity` and the layers below them.
 
 Begin with `all_findings` below, which runs each check. The checks are grouped by subject: `cluster/`, `network/`, `routes/`,
-`workloads/`, `storage/` and `stacks/`. `finding` has the fields and kinds, `dates` says since when each holds, and `teams`
-decides which members see a finding.
+`workloads/`, `storage/` and `stacks/`. `finding` has the fields and kinds, `causes` links effects to their causes, and
+`dates` says since when each holds. `teams` selects the findings for a member, and `scope` those for a stack.
 """
 
 from collections.abc import Callable, Iterable
@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.core.store import Snapshot
+from orchestrator.features.findings.causes import with_listed_causes
 from orchestrator.features.findings.cluster.cleanup import cleanup_findings
 from orchestrator.features.findings.cluster.clocks import future_findings
 from orchestrator.features.findings.cluster.faults import fault_findings, state_findings, unchecked_findings
@@ -48,6 +49,7 @@ from orchestrator.features.findings.storage.read_back import read_back_findings
 from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.features.findings.teams import with_teams
 from orchestrator.features.findings.workloads.alerts import alert_findings
+from orchestrator.features.findings.workloads.causes import add_causes_from_dependencies
 from orchestrator.features.findings.workloads.images import image_findings
 from orchestrator.features.findings.workloads.listeners import listener_findings
 from orchestrator.features.findings.workloads.memory import memory_findings
@@ -67,12 +69,15 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
     for subject, check in _checks(snapshot, observed, now).items():
         with faults.guard(f"{STEP} with {subject}"):
             found += check()  # an exception keeps the earlier ones
+    with faults.guard(f"{STEP} with dependencies"):
+        add_causes_from_dependencies(snapshot, found, observed, now)
     with faults.guard(f"{STEP} with clones"):
         found = list(without_alerts_of_clones(snapshot, found))
     with faults.guard(f"{STEP} with recent releases"):
         add_release_advice(snapshot, found, observed, now)
     faults.end_round()
     found += unchecked_findings(snapshot, faults.found)
+    found = with_listed_causes(found)
     once = {finding.SerializeToString(): finding for finding in found}  # services may share a volume
     return with_teams(snapshot, most_urgent_first(once.values()))
 

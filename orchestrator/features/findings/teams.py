@@ -13,10 +13,11 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_wanted
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.teams.sight import Sight
+from orchestrator.features.findings.causes import with_listed_causes
 from orchestrator.features.findings.cluster.nodes import node_state_finding
 from orchestrator.features.findings.finding import CRITICAL, NOTE, most_urgent_first
 
-_INCOMPLETE_STATUS_KINDS = (("swarm", "not-checked"), ("swarm", "just-started"))
+INCOMPLETE_STATUS_KINDS = (("swarm", "not-checked"), ("swarm", "just-started"))
 _FREE_SPACE = "delete files that your services no longer need, or ask an administrator to free space on {node}"
 # The problems of a node that harm its tasks, with advice for members. The texts of others may name the things of other teams.
 _NODE_ADVICE = {
@@ -29,6 +30,7 @@ _NODE_ADVICE = {
     "too-old": "ask an administrator to upgrade {node}",
     "down": "ask an administrator to bring {node} back",
 }
+HARMFUL_NODE_KINDS = _NODE_ADVICE.keys()
 
 
 def member_of(team: str) -> Peer:
@@ -47,16 +49,18 @@ def visible_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Pe
     """The findings that the caller may see.
 
     A team member sees the findings of the member's teams, and some findings of the nodes that run their tasks. A member
-    also sees if the list may be incomplete, because that may hide problems of the team."""
+    also sees if the list may be incomplete, because that may hide problems of the team. A finding whose causes the member
+    may not see is a problem of its own."""
     if not is_team_member(caller):
         return list(findings)
     sight = Sight(snapshot, caller)
     own = (
         each
         for each in findings
-        if sight.sees(each.type, each.name) or (each.type, each.kind) in _INCOMPLETE_STATUS_KINDS
+        if sight.sees(each.type, each.name) or (each.type, each.kind) in INCOMPLETE_STATUS_KINDS
     )
-    return most_urgent_first([*_node_findings_for_member(snapshot, findings, sight.view(), now), *own])
+    seen = [*_node_findings_for_member(snapshot, findings, sight.view(), now), *own]
+    return most_urgent_first(with_listed_causes(seen))
 
 
 def _node_findings_for_member(

@@ -36,15 +36,15 @@ def _proxy_outcome(play: Play) -> tuple[str, str, str]:
     if not left or (floats and all(map(why_not_candidate, left))):
         return (
             NEEDS_PERSON,
-            "no proxy node is left for it",
+            "no proxy node would be left for it",
             f"let more nodes be proxies: {command_to_choose_proxies(play.before)}",
         )
     if any(node.description.proxy_addresses for node in lost):
-        return RETURNS, "the floating address moves", ""
+        return RETURNS, "the floating address would move", ""
     if lost and dns_names(play.before):
         if play.has_quorum:
-            return RETURNS, "its DNS records change, which clients notice after their TTL", ""
-        return NEEDS_PERSON, "no manager changes its DNS records", MORE_MANAGERS
+            return RETURNS, "its DNS records would change, which clients notice after their TTL", ""
+        return NEEDS_PERSON, "no manager would change its DNS records", MORE_MANAGERS
     if lost and not floats:
         reason = "its DNS records or your load balancer may lead to the lost proxy"
         return UNKNOWN, reason, swarmctl("swarm update --proxy-address ADDRESS")

@@ -85,14 +85,14 @@ class _FixedImageHolders(ImageHolders):
 class Play:
     """Simulates how the swarm reacts to the loss, drain or reboot of the nodes `node_ids`.
 
-    `before` and `after` are the snapshots before and after the simulation. `now` is the wall-clock time."""
+    `before` and `after` are the snapshots before and after the simulation. `began` and `now` are its wall-clock times."""
 
     def __init__(self, before: Snapshot, node_ids: Collection[str], now: float, *, has_quorum: bool) -> None:
         self.before = self.after = before
         self.node_ids, self.has_quorum = node_ids, has_quorum
         self.outages: dict[str, float] = {}  # by service id: the seconds for which it had no ready task
         self.is_complete = True
-        self._began = self.now = now
+        self.began = self.now = now
         self._core = ControlCore(
             id_source(random.Random(f"forecast {before.index}")), image_holders=_FixedImageHolders()
         )
@@ -135,7 +135,7 @@ class Play:
             wake_at = earliest([decision.wake_at, *self._stops_at.values()])
             if wake_at is None or wake_at > end:
                 return
-            self.now = max(wake_at, self.now + MIN_STEP * (self.now - self._began))
+            self.now = max(wake_at, self.now + MIN_STEP * (self.now - self.began))
         self.is_complete = False
 
     def _commit(self, changes: Sequence[Change]) -> None:

@@ -33,17 +33,17 @@ def set_member_outcome(play: Play, quorum: Quorum, effect: Effect, volumes: list
     elif len(kept) >= needed:
         volumes.clear()
         if len(healthy) < len(before):
-            effect.reason = f"its quorum {quorum.name} keeps a majority, {left}, and so all its data"
+            effect.reason = f"its quorum {quorum.name} would keep a majority, {left}, and so all its data"
         if effect.reason and not play.has_quorum:
             effect.outcome, effect.advice = UNKNOWN, MORE_MANAGERS
-            effect.reason += "; but no manager takes the lost ones out of the load balancers"
+            effect.reason += "; but no manager would take the lost ones out of the load balancers"
     elif len(healthy) >= needed:
         effect.outcome = LOSES_DATA if volumes else RETURNS
-        effect.reason = f"its quorum {quorum.name} keeps only {left}, until the others start on other nodes"
+        effect.reason = f"its quorum {quorum.name} would keep only {left}, until the others start on other nodes"
         effect.seconds = ceil(round(max(play.outages.get(each.service.id, 0.0) for each in before), 3))
     else:
         effect.outcome, effect.advice = NEEDS_PERSON, _advice_to_survive(play, before)
-        effect.reason = f"its quorum {quorum.name} keeps only {left}, which is no majority"
+        effect.reason = f"its quorum {quorum.name} would keep only {left}, which is no majority"
 
 
 def _advice_to_survive(play: Play, members: Sequence[QuorumMember]) -> str:
@@ -66,6 +66,7 @@ def adjust_member_volume_effects(
         if others_stay and volume.outcome == NEEDS_PERSON:
             volume.outcome, volume.reason = UNKNOWN, "other tasks may have the same data"
             volume.ClearField("data_since")
+            volume.ClearField("lost_seconds")
 
 
 def _describe_cluster_guess(peers: Sequence[ServiceSpec]) -> str:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from swarm.basics.names import some_of
-from swarm.rules.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNKNOWN, rank
+from swarm.rules.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, RETURNS, UNKNOWN, describe_lost_writes, rank
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect, Forecast
 
@@ -21,7 +21,7 @@ from orchestrator.features.forecast.volumes import data_effects, lost_data
 _TYPES = ("domain", "service", "volume", "directory", "image")
 _SUMMARIES = {
     NEEDS_PERSON: "{} would not return by itself",
-    LOSES_DATA: "{} would lose data",
+    LOSES_DATA: "{} would lose {loss}",
     UNKNOWN: "the outcome for {} is unknown",
     RETURNS: "{} would be down briefly",
 }
@@ -79,7 +79,7 @@ def forecast(
 def summary(forecasts: Sequence[Forecast], *, is_note: bool = False) -> str:
     """Names the worst effect, and the images that a failover would lack. Empty if there are no services and no volumes.
 
-    A user who has not asked for a forecast gets no note about an unknown outcome, because nothing may be wrong."""
+    A note is for a user who has not asked for a forecast. It names only a risk that the user can remove."""
     effects = (effect for each in forecasts for effect in each.effects)
     lacking = sorted({each.name for each in effects if (each.type, each.outcome) == ("image", UNKNOWN)})
     failure = f"a node with a copy could not fetch the image {some_of(lacking, 1)}" if lacking else ""
@@ -90,10 +90,14 @@ def _worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
     """Describes the worst effect, ignoring guessed dependencies.
 
     It also ignores images, because each new image is on only one node at first."""
+
+    def is_relevant(effect: Effect) -> bool:
+        return effect.type != "image" and (_is_risk(effect) if is_note else not _is_guess(effect))
+
     found = [
         Forecast(nodes=each.nodes, effects=effects)
         for each in forecasts
-        if (effects := [effect for effect in each.effects if effect.type != "image" and not _is_guess(effect)])
+        if (effects := list(filter(is_relevant, each.effects)))
     ]
     if not found:
         return ""
@@ -102,21 +106,28 @@ def _worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
         key=lambda each: (rank(each.effects[0]), not _first_mismatched_volume(each), _urgency(each.effects[0])[1]),
     )
     first = worst.effects[0]
-    if is_note and first.outcome == UNKNOWN:
-        return ""
     if first.outcome not in _SUMMARIES:
-        return f"without {'any one node' if len(found) > 1 else some_of(worst.nodes, 3)}, all services keep serving"
-    names = [each.name for each in worst.effects if (each.type, each.outcome) == (first.type, first.outcome)]
-    subject = some_of(names, 1)
+        return (
+            f"without {'any one node' if len(found) > 1 else some_of(worst.nodes, 3)}, all services would keep serving"
+        )
+    alike = [each for each in worst.effects if (each.type, each.outcome) == (first.type, first.outcome)]
+    subject = some_of([each.name for each in alike], 1)
+    seconds = [each.lost_seconds for each in alike]
+    loss = describe_lost_writes(max(seconds)) if all(seconds) else "data"
     if first.type in ("volume", "directory"):
         subject = f"the {first.type} {subject}"
-    text = f"without {some_of(worst.nodes, 3)}, {_SUMMARIES[first.outcome].format(subject)}"
+    text = f"without {some_of(worst.nodes, 3)}, {_SUMMARIES[first.outcome].format(subject, loss=loss)}"
     alone = _first_mismatched_volume(worst) if first.outcome == LOSES_DATA else None
     return f"{text}, and {alone.name} would no longer match {some_of(alone.ahead, 1)}" if alone else text
 
 
 def _urgency(effect: Effect) -> tuple[int, int, bool, str]:
     return rank(effect), _TYPES.index(effect.type), _is_guess(effect), effect.name
+
+
+def _is_risk(effect: Effect) -> bool:
+    """Whether the effect is an outage that needs a user, or a greater loss than the volume's settings accept."""
+    return effect.outcome in (NEEDS_PERSON, LOSES_DATA) and not effect.is_routine
 
 
 def _is_guess(effect: Effect) -> bool:

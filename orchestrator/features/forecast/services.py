@@ -77,16 +77,19 @@ def _set_outcome(play: Play, service: types.Service, effect: Effect, volumes: Se
 def _set_outcome_without_outage(play: Play, service: types.Service, effect: Effect, volumes: Sequence[Effect]) -> None:
     """Completes the effect on a service that had a ready task all the time."""
     if effect.ready_after < effect.ready_before:
-        effect.reason = f"it keeps {effect.ready_after} of {effect.ready_before} tasks"
+        effect.reason = f"it would keep {effect.ready_after} of {effect.ready_before} tasks"
     if volumes:
-        effect.outcome, effect.reason = UNKNOWN, "other tasks stay; its own replication decides whether they suffice"
+        effect.outcome, effect.reason = (
+            UNKNOWN,
+            "other tasks would stay; its own replication decides whether they suffice",
+        )
         for volume in volumes:
             if volume.outcome == NEEDS_PERSON:  # a copy could harm a database that replicates itself
                 volume.outcome, volume.advice = UNKNOWN, ""
                 volume.reason = f"the other tasks of {effect.name} may have the same data"
     elif effect.reason and not play.has_quorum:
         effect.outcome, effect.advice = UNKNOWN, MORE_MANAGERS
-        effect.reason += ", but no manager takes the lost ones out of the load balancers"
+        effect.reason += ", but no manager would take the lost ones out of the load balancers"
     elif hold := find_drain_block(play.after, service, play.now, play.node_ids):
         effect.reason, effect.advice = hold
         effect.is_left_running = True
@@ -95,7 +98,7 @@ def _set_outcome_without_outage(play: Play, service: types.Service, effect: Effe
 
 
 def _set_outcome_after_replacement(play: Play, service: types.Service, effect: Effect) -> None:
-    effect.outcome, effect.reason = RETURNS, "its tasks start on another node"
+    effect.outcome, effect.reason = RETURNS, "its tasks would start on another node"
     effect.seconds = ceil(round(play.outages[service.id], 3))
     for mount in service.spec.task.container.mounts:
         if mount.type == types.MOUNT_TYPE_BIND:
@@ -105,7 +108,7 @@ def _set_outcome_after_replacement(play: Play, service: types.Service, effect: E
 def _why_no_ready_task(play: Play, service: types.Service, problem: str) -> tuple[str, str]:
     """Why the service gets no ready task, and what would prevent that."""
     if not play.has_quorum:
-        return "the managers have no quorum", MORE_MANAGERS
+        return "the managers would have no quorum", MORE_MANAGERS
     if image := missing_image(play.after, service.spec.task):
         return f"no other node has its image {image}", f"{swarmctl('status')} says why the image has no second holder"
     return problem or "no other node can run it", swarmctl("service explain {}", service.spec.name)
@@ -177,7 +180,7 @@ def _inherit_possible_effect(effect: Effect, cause: Effect) -> bool:
         return False
     if cause.outcome == RETURNS:
         effect.outcome, effect.seconds = RETURNS, cause.seconds
-        effect.reason = f"it keeps running, but may need the service {cause.name}"
+        effect.reason = f"it would keep running, but may need the service {cause.name}"
     else:
         effect.outcome, effect.reason = UNKNOWN, f"it may need the service {cause.name}"
     effect.advice = f"name {cause.name} in `depends_on` of its clients"

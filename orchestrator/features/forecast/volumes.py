@@ -1,11 +1,15 @@
 """Forecasts which data of the volumes and host directories on lost nodes survives."""
 
+import math
 from collections.abc import Sequence
 
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.basics.clock import seconds_of
 from swarm.basics.names import some_of
 from swarm.rules.copy_comparisons import is_overdue, last_compared
 from swarm.rules.forecast_outcomes import LOSES_DATA, NEEDS_PERSON, UNKNOWN
 from swarm.specs.storage.backups import left_behind
+from swarm.specs.storage.volumes import DEFAULT_COPY_INTERVAL, REPORT_INTERVAL
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Effect
@@ -15,8 +19,10 @@ from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.homes import (
     CompleteCopy,
+    copies_of,
     has_slot_volumes,
     is_lost,
+    max_recent_copy_age,
     newest_copy,
     report_of,
     users_of,
@@ -55,7 +61,8 @@ def _data_effect(play: Play, data: NodeData) -> Effect:
     elif data.is_anonymous and not data.services:
         effect.reason = "no other node has it"
     elif data.is_anonymous and not data.is_elsewhere:
-        effect.outcome, effect.reason = LOSES_DATA, "it is anonymous, so its task starts without it on another node"
+        effect.outcome = LOSES_DATA
+        effect.reason = "it is anonymous, so its task would start without it on another node"
         effect.advice = "mount a named volume at its path, so that the task waits for its data"
     else:
         return _volume_effect(play, data.name, data.node_id)
@@ -65,34 +72,68 @@ def _data_effect(play: Play, data: NodeData) -> Effect:
 def _volume_effect(play: Play, name: str, node_id: str) -> Effect:
     after, volume = play.after, volume_named(play.after, name)
     effect = Effect(type="volume", name=name, outcome=NEEDS_PERSON, advice=_advice_for_copies(play, volume))
+    before = volume_named(play.before, name)
     is_backup_lost = volume.backup.node_id == node_id and left_behind(volume, "another node") is not None
     if volume.home.node_id != node_id and volume.home.contents_at.ToNanoseconds():
         effect.outcome, effect.advice = LOSES_DATA, ""
-        effect.reason = f"its copy on {after.nodes.name_of(volume.home.node_id)} takes over"
-        effect.data_since.CopyFrom(volume.home.contents_at)
+        effect.reason = f"its copy on {after.nodes.name_of(volume.home.node_id)} would take over"
+        _set_loss_from_copy(play, effect, before, volume.home.contents_at)
         if ahead := list(volumes_with_later_writes(after, name, volume.rewind)):
             effect.ahead.extend(ahead)
-            effect.reason += f", but later writes remain in {some_of(ahead)}, so their data may not match"
-            effect.advice = _advice_to_fail_over_together(
-                play, volume_named(play.before, name), volume_named(play.before, ahead[0])
-            )
+            effect.reason += f", but later writes would remain in {some_of(ahead)}, so their data may not match"
+            effect.advice = _advice_to_fail_over_together(play, before, volume_named(play.before, ahead[0]))
         effect.reason += _comparison_caveat(play, volume.home.comparison)
+        is_recent = play.began - seconds_of(effect.data_since) <= max_recent_copy_age(before)
+        effect.is_routine = is_recent and not ahead and not volume.home.comparison.differing
     elif (copy := newest_copy(after, volume)) is not None:
-        effect.reason = f"its copy on {node_name(copy.node)} does not take over by itself"
-        effect.data_since.CopyFrom(copy.held.contents_at)
-        if _may_have_caught_up(play, volume_named(play.before, name), copy):
+        effect.reason = f"its copy on {node_name(copy.node)} would not take over by itself"
+        _set_loss_from_copy(play, effect, before, copy.held.contents_at)
+        if _may_have_caught_up(play, before, copy):
             effect.outcome, effect.advice = UNKNOWN, "ask again in a few minutes"
             effect.reason = (
-                f"its copy on {node_name(copy.node)} takes over only if it is newer than the latest backup, "
+                f"its copy on {node_name(copy.node)} would take over only if it is newer than the latest backup, "
                 "which the managers do not know yet"
             )
         effect.reason += _comparison_caveat(play, copy.held.comparison)
     elif volume.backup.HasField("contents_at") and not is_backup_lost:
-        effect.reason = "only its backup is left"
-        effect.data_since.CopyFrom(volume.backup.contents_at)
+        effect.reason = "only its backup would be left"
+        _set_loss(play, effect, volume.backup.contents_at)
     else:
-        effect.reason = "no copy or backup of it is known to be left"
+        effect.reason = "no known copy or backup of it would be left"
+    effect.is_routine |= _awaits_first_copy(play, before)
     return effect
+
+
+def _set_loss(play: Play, effect: Effect, contents_at: Timestamp) -> None:
+    """Records in `effect` that all writes after `contents_at` would be lost."""
+    effect.data_since.CopyFrom(contents_at)
+    effect.lost_seconds = max(1, math.ceil(play.began - seconds_of(contents_at)))
+
+
+def _set_loss_from_copy(play: Play, effect: Effect, volume: types.Volume, contents_at: Timestamp) -> None:
+    """Like `_set_loss`, but a copy that is on time lacks the writes of one interval, whatever time its report has.
+
+    Nodes report the time of a copy only every REPORT_INTERVAL seconds."""
+    _set_loss(play, effect, contents_at)
+    report = report_of(play.before.nodes.get(volume.home.node_id), volume)
+    interval = max(seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL, seconds_of(report.shortest_interval))
+    if _is_being_copied(play, volume) and effect.lost_seconds <= REPORT_INTERVAL + 2 * interval:
+        effect.lost_seconds = math.ceil(interval)
+
+
+def _is_being_copied(play: Play, volume: types.Volume) -> bool:
+    """Whether the volume's primary node makes copies, and reports no failure."""
+    if not volume.spec.copies.count or is_lost(play.before, volume):
+        return False
+    return not report_of(play.before.nodes[volume.home.node_id], volume).problem
+
+
+def _awaits_first_copy(play: Play, volume: types.Volume) -> bool:
+    """Whether the volume will fail over once its first copy is complete, and that copy is not late yet."""
+    if not play.has_quorum or not volume.spec.copies.HasField("failover") or copies_of(play.before, volume):
+        return False
+    is_new = play.began - seconds_of(volume.home.since) <= max_recent_copy_age(volume)
+    return is_new and bool(volume.copies) and _is_being_copied(play, volume)
 
 
 def _comparison_caveat(play: Play, comparison: types.CopyComparison) -> str:
@@ -125,9 +166,7 @@ def _may_have_caught_up(play: Play, volume: types.Volume, copy: CompleteCopy) ->
     """Whether the copy may be newer than the backup by now, although its report says otherwise.
 
     A newer backup prevents a failover. But nodes report their copies up to two minutes late."""
-    is_copied = (
-        not is_lost(play.before, volume) and not report_of(play.before.nodes[volume.home.node_id], volume).problem
-    )
+    is_copied = _is_being_copied(play, volume)
     is_behind = copy.held.contents_at.ToNanoseconds() <= volume.backup.contents_at.ToNanoseconds()
     return is_copied and is_behind and play.has_quorum and volume.spec.copies.HasField("failover")
 

@@ -58,13 +58,13 @@ def test_the_forecast_counts_the_majority(user: User, files: dict) -> None:
     first, second, _ = sorted(user.hosts(), reverse=True)
 
     one = user.says(f"status --without {first}")
-    assert "keeps a majority, 2 of 3 members, and so all its data" in one and "loses" not in one
+    assert "would keep a majority, 2 of 3 members, and so all its data" in one and "lose" not in one
 
     user.world.crash(first)
     user.world.run(30)
     user.terminal._exit_codes(["status", "--without", second])
     two = " ".join(user._capsys.readouterr().out.split())
-    assert "does not return by itself: its quorum db keeps only 1 of 3 members" in two
+    assert "would not return by itself: its quorum db would keep only 1 of 3 members" in two
     assert not [each for each in HARMFUL if each in one + two]
 
 

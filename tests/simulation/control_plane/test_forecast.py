@@ -12,6 +12,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Forecast, ForecastRequest
 
 from orchestrator.api.forecasts import Forecasts, scenarios
+from orchestrator.cli.formatting.forecasts import forecast_lines
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Create, Decision, Update, copy_of
 from orchestrator.core.volumes.homes import report_of
@@ -169,9 +170,8 @@ def test_an_image_that_the_node_with_the_copy_could_not_fetch_is_named() -> None
     world.commit("dispatcher", [Update(node)])
     effects = predicted(world, without=[primary])
     assert effects[name].reason == f"{copy.node_id} needs it for db, but could not fetch it: access was refused"
-    assert summary([Forecast(nodes=[primary], effects=effects.values())], is_note=True).endswith(
-        f"would lose data; a node with a copy could not fetch the image {name}"
-    )
+    note = summary([Forecast(nodes=[primary], effects=effects.values())], is_note=True)
+    assert note == f"a node with a copy could not fetch the image {name}"
     assert name not in predicted(world, without=[copy.node_id])
 
 
@@ -256,8 +256,8 @@ def test_a_server_that_returns_leaves_no_outcome_in_its_stack_unknown() -> None:
         world.commit("dispatcher", [Update(task)])
     effects = predicted(world, without=[world.tasks(ids["store"])[0].node_id])
     assert [(each.outcome, each.reason) for each in effects.values()] == [
-        ("returns", "its tasks start on another node"),
-        ("returns", "it keeps running, but may need the service store"),
+        ("returns", "its tasks would start on another node"),
+        ("returns", "it would keep running, but may need the service store"),
     ]
     assert effects["api"].seconds == effects["store"].seconds
     assert summary([Forecast(nodes=["n1"], effects=effects.values())]) == "without n1, store would be down briefly"
@@ -289,16 +289,16 @@ def test_a_service_does_not_return_without_its_image() -> None:
     assert not serving(world, "built")
 
 
-def test_monitoring_does_not_hide_the_users_services_in_the_summary() -> None:
+def test_the_note_leaves_out_the_volume_of_the_monitoring() -> None:
     world, prometheus = World(1, nodes=3), service_spec(1)
     prometheus.labels[STACK_LABEL] = MONITORING_STACK
     prometheus.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="metrics", target="/data")
     world.create_service(PROMETHEUS_SERVICE, prometheus)
-    world.create_service("web", service_spec(1))
     world.run(30)
-    for brief, expected in ((True, "web would be down briefly"), (False, "prometheus would not return by itself")):
+    for brief, expected in ((True, False), (False, True)):
         request, caller = ForecastRequest(brief=brief), Peer("m", Role.MANAGER, "c")
-        assert expected in asyncio.run(Forecasts().get(world.snapshot, request, managers(), caller, world.now)).summary
+        said = asyncio.run(Forecasts().get(world.snapshot, request, managers(), caller, world.now)).summary
+        assert ("prometheus would not return by itself" in said) == expected
 
 
 def test_an_unknown_outcome_is_named_only_if_the_user_asks() -> None:
@@ -326,3 +326,38 @@ def test_it_names_a_known_difference_and_an_overdue_comparison(failover, days: i
     reason = predicted(world, without=[world.volume.home.node_id])["data"].reason
     assert ("that copy was last compared" in reason) == (days == 8 or bool(differing))
     assert ("known to differ in 2 files" in reason) == bool(differing)
+
+
+def note_of(world: World, *, later: float = 0.0) -> str:
+    """The line that follows a deployment or a healthy `status`."""
+    request, caller = ForecastRequest(brief=True), Peer("m", Role.MANAGER, "c")
+    return asyncio.run(Forecasts().get(world.snapshot, request, managers(), caller, world.now + later)).summary
+
+
+def test_copies_with_failover_get_no_note_unless_they_are_far_behind() -> None:
+    world = CopyingWorld(1, nodes=3, failover=30)
+    world.run(10)
+    primary = world.volume.home.node_id
+    assert note_of(world) == "", "the first copy is under way"
+    assert note_of(world, later=600) == f"without {primary}, db would not return by itself"
+    world.run(60)
+    assert note_of(world) == note_of(world, later=120) == "", "a report may be two minutes old"
+    assert note_of(world, later=3 * 3600) == f"without {primary}, db would lose about 3 hours of writes"
+
+
+def test_a_copy_without_failover_gets_a_note() -> None:
+    world = CopyingWorld(1, nodes=3)
+    for seconds in (10, 60):
+        world.run(seconds)
+        assert note_of(world) == f"without {world.volume.home.node_id}, db would not return by itself"
+
+
+def test_a_forecast_is_in_the_conditional_and_names_the_seconds_of_writes() -> None:
+    world = CopyingWorld(1, nodes=3, failover=30)
+    world.run(70)
+    effects = predicted(world, without=[world.volume.home.node_id])
+    assert list(forecast_lines(Forecast(keeps_quorum=True, effects=effects.values()), 200)) == [
+        "! service db would return by itself after 30 s, and would lose about 60 s of writes: it needs the volume data",
+        "! volume data would return by itself, and would lose about 60 s of writes: "
+        f"its copy on {world.volume.copies[0].node_id} would take over",
+    ]

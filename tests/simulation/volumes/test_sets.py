@@ -110,10 +110,11 @@ def test_a_promotion_takes_the_set_along_unless_the_lost_node_may_still_write(
 
 def test_status_names_the_volume_that_is_ahead_with_both_times_for_a_day() -> None:
     world = Shop(rows_on="n4")
-    assert "later writes remain in rows" in predicted(world, without=["n3"])["files"].reason
+    assert "later writes would remain in rows" in predicted(world, without=["n3"])["files"].reason
     each = scenarios(world.snapshot, ForecastRequest(without=["n3"]), managers(), world.now)
     found = [forecast(world.snapshot, one, list(world.snapshot.services), world.now) for one in each]
-    assert summary(found) == "without n3, app would lose data, and files would no longer match rows"
+    expected = "without n3, app would lose about 60 s of writes, and files would no longer match rows"
+    assert summary(found) == summary(found, is_note=True) == expected
     world.run(7)
     world.crash("n3")
     world.run(60)

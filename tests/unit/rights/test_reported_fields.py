@@ -68,7 +68,8 @@ IGNORED = """
     SlotData: slot kind name node_id hostname task_id past_tasks
     Resources: pids swap_bytes memory_swappiness
     GenericResource: wanted_id
-    Finding: name kind severity since team from_metrics
+    Finding: name kind severity since team from_metrics short_problem cause_has_advice
+    FindingKey: type name kind
     Traffic: missing
     LookResponse: waiting_for
     HostUsage: node_id

@@ -11,9 +11,10 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, Cluster, HostFault, Node, Unfit
 
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.causes import cause, caused_by
 from orchestrator.features.findings.cluster.addresses import advice_for_lost_address
 from orchestrator.features.findings.finding import CRITICAL, WARNING, Kind, finding
-from orchestrator.features.findings.network.paths import MESH_PORTS
+from orchestrator.features.findings.network.paths import MESH_PORTS, closed_tunnel_kinds
 
 UNFIT: Kind = "unfit"
 _REASONS_TO_STAY_IN_SERVICE = {
@@ -45,7 +46,10 @@ def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
         problem = f"works again after it was unfit ({why_unfit(node)}), but still counts as down"
         advice = "wait: it returns within two minutes"
     severity = CRITICAL if unfit.spared else WARNING
-    return finding("node", name, UNFIT, problem, advice, severity=severity, since=seconds_of(unfit.since))
+    found = finding("node", name, UNFIT, problem, advice, severity=severity, since=seconds_of(unfit.since))
+    if unfit.fault.kind != HostFault.KIND_TUNNELS:
+        return found
+    return caused_by([cause("node", name, kind) for kind in closed_tunnel_kinds(snapshot)], found)
 
 
 def _repair_advice(snapshot: Snapshot, node: Node) -> str:

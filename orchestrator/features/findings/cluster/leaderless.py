@@ -15,6 +15,8 @@ from orchestrator.core.controllers.progress import TaskCounts
 from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
+from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.causes import Causes, cause, caused_by
 from orchestrator.features.findings.finding import CRITICAL, WARNING, Answers, finding
 from orchestrator.features.findings.routes.proxies import unserved_route_findings
 
@@ -39,13 +41,13 @@ def leaderless_findings(snapshot: Snapshot, answers: Answers) -> Iterator[Findin
     missing: dict[str, list[types.Task]] = {}
     for task in missing_tasks(snapshot, answers):
         missing.setdefault(task.service_id, []).append(task)
-    counts = TaskCounts(snapshot)
+    counts, causes = TaskCounts(snapshot), _causes_of_missing_leader(snapshot)
     for service in sorted(snapshot.services, key=lambda service: service.spec.name):
         if service.id in missing and not is_job(service.spec):
             found = counts.of(service)
             left = found.running - len(missing[service.id])
             why = _describe_missing_tasks(snapshot, missing[service.id], answers)
-            yield finding(
+            reported = finding(
                 "service",
                 service.spec.name,
                 "lacks-tasks" if left else "down",
@@ -53,10 +55,16 @@ def leaderless_findings(snapshot: Snapshot, answers: Answers) -> Iterator[Findin
                 "bring back the managers: only a leader replaces tasks",
                 severity=WARNING if left else CRITICAL,
             )
+            yield caused_by(causes, reported)
     if _has_no_proxy(snapshot, answers):
         yield from unserved_route_findings(
-            snapshot, "bring back the managers: after a reboot, a proxy needs a leader to start"
+            snapshot, "bring back the managers: after a reboot, a proxy needs a leader to start", causes
         )
+
+
+def _causes_of_missing_leader(snapshot: Snapshot) -> Causes:
+    managers = sorted(node_name(node) for node in snapshot.nodes if node.role == types.NODE_ROLE_MANAGER)
+    return [cause("manager", "", "no-leader"), *(cause("manager", name, "unreachable") for name in managers)]
 
 
 def _describe_missing_tasks(snapshot: Snapshot, missing: list[types.Task], answers: Answers) -> str:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import some_of
 from swarm.rpc.silence import SilenceCause
-from swarm.rules.task_causes import why_unfit
+from swarm.rules.task_causes import has_only_lost_tunnels, why_unfit
 from swarm.text.advice import quotation, swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
@@ -17,6 +17,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.members import why_quorum_needs_volume
 from orchestrator.core.volumes.node_data import data_of_node
+from orchestrator.features.findings.causes import cause, caused_by
 from orchestrator.features.findings.cluster.addresses import (
     advice_for_changed_address,
     advice_for_lost_address,
@@ -24,6 +25,7 @@ from orchestrator.features.findings.cluster.addresses import (
 )
 from orchestrator.features.findings.cluster.silence import advice_for_silence
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Observed, finding
+from orchestrator.features.findings.storage.volumes import copy_that_takes_over
 
 JOIN_GRACE_PERIOD = 60.0  # seconds that a new manager may need to join the others and become a voter
 _MAY_BE_CUT_OFF = "this manager may be the one that is cut off, so first look at the status on another manager"
@@ -97,7 +99,9 @@ def advice_for_lost_host(snapshot: Snapshot, node_id: str) -> str:
     if idle:
         data += f" in {some_of(idle)}"
     if names:
-        return f"first follow the advice for {some_of(names)}. Then give up {data}: {commands}"
+        fail_over = all(copy_that_takes_over(snapshot, volume_named(snapshot, name)) for name in names)
+        first = "wait for the failover of" if fail_over else "follow the advice for"
+        return f"first {first} {some_of(names)}. Then give up {data}: {commands}"
     return f"give up {data}: {commands}" if idle else commands
 
 
@@ -131,7 +135,7 @@ def _unreachable_manager_findings(snapshot: Snapshot, observed: Observed, now: f
                 advice = f"{_MAY_BE_CUT_OFF}. If that has no leader either, {advice}"
             if not since and node is not None and node.status.state == types.NODE_STATE_DOWN:
                 since = seconds_of(node.status.since)
-        yield finding(
+        found = finding(
             "manager",
             name,
             "unreachable",
@@ -140,6 +144,8 @@ def _unreachable_manager_findings(snapshot: Snapshot, observed: Observed, now: f
             severity=CRITICAL if left <= needed else WARNING,
             since=since,
         )
+        has_bad_disk = node is not None and why_unfit(node) and not has_only_lost_tunnels(node)
+        yield caused_by([cause("node", name, "unfit")] if has_bad_disk else (), found)
 
 
 def _non_voter_findings(snapshot: Snapshot, consensus: ConsensusStatus, now: float) -> Iterator[Finding]:

@@ -112,6 +112,12 @@ def path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Findi
         yield from _mesh_findings(snapshot, use, [path for path in closed if path.use == use])
 
 
+def closed_tunnel_kinds(snapshot: Snapshot) -> list[OpenKind]:
+    """The kinds of the findings which say that a firewall blocks a node's tunnels."""
+    port = (snapshot.cluster or types.Cluster()).spec.data_path_port or VXLAN_PORT
+    return [OpenKind(each) for each in (f"closed-{MESH}", f"closed-{TUNNEL}-{port}", f"blocked-{TUNNEL}-{port}")]
+
+
 def _mesh_findings(snapshot: Snapshot, use: str, paths: Iterable[Path]) -> Iterator[Finding]:
     """Reports the closed paths of the mesh, and blames for each the node with more failures.
 

@@ -18,6 +18,7 @@ from orchestrator.core.queries.routes import services_with_routes
 from orchestrator.core.queries.standby import is_on_standby
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.causes import caused_by, causes_if_down, causes_of_all
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Kind, finding
 
 UNHELD: Kind = "address-unheld"
@@ -72,4 +73,5 @@ def _holder_findings(snapshot: Snapshot, addresses: str, holders: Sequence[Node]
     elif not alive:
         names = node_references(snapshot, (node.id for node in holders))
         problem = f"no node is known to hold {addresses}: {names} held it last, and is down"
-        yield finding("swarm", "", UNHELD, problem, f"bring back {names}; if only its swarmd is down, it still serves")
+        advice = f"bring back {names}; if only its swarmd is down, it still serves"
+        yield caused_by(causes_of_all(map(causes_if_down, holders)), finding("swarm", "", UNHELD, problem, advice))

@@ -1,6 +1,6 @@
 """Reports routes that no proxy serves. The problems of a single proxy are reported under its node."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from swarm.basics.names import some_of
 from swarm.rules.task_causes import cannot_run_proxy
@@ -16,14 +16,15 @@ from swarm.specs.https.proxies import (
 )
 from swarm.specs.scheduling.constraints import parse_constraint
 from swarm.text.advice import swarmctl
-from swarm.v1.overview_pb2 import Finding
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, Cluster
+from swarm.v1.overview_pb2 import Finding, FindingKey
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, Cluster, HostProblem, Node
 
 from orchestrator.core.queries.advice import node_reference, node_references
 from orchestrator.core.queries.proxies import has_possible_impostor, proxy_nodes
 from orchestrator.core.queries.routes import closed_login_message, services_with_routes
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.causes import Causes, cause, caused_by, causes_if_down, causes_of_all
 from orchestrator.features.findings.finding import CRITICAL, NOTE, Observed, finding
 from orchestrator.features.https.records import dns_names
 
@@ -35,11 +36,19 @@ def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
     yield from missing
     alive = [node for node in proxy_nodes(snapshot) if node.status.state != NODE_STATE_DOWN]
     if missing or (alive and all(map(cannot_run_proxy, alive))):
-        yield from unserved_route_findings(snapshot, "")  # the finding about the nodes has the advice
+        causes = [cause("swarm", "", "no-proxy")] if missing else list(_causes_of_stopped_proxies(alive))
+        yield from unserved_route_findings(snapshot, "", causes)  # the finding about the nodes has the advice
     yield from _login_findings(snapshot)
     if snapshot.cluster is not None:
         yield from _forgeable_constraint_findings(snapshot, snapshot.cluster)
         yield from _ambiguous_host_name_findings(snapshot, snapshot.cluster)
+
+
+def _causes_of_stopped_proxies(nodes: Sequence[Node]) -> Iterator[FindingKey]:
+    for node in nodes:
+        for problem in node.description.problems:
+            if problem.cause == HostProblem.CAUSE_NO_PROXY:
+                yield FindingKey(type="node", name=node_name(node), kind=problem.kind)
 
 
 def _forgeable_constraint_findings(snapshot: Snapshot, cluster: Cluster) -> Iterator[Finding]:
@@ -97,13 +106,14 @@ def _login_findings(snapshot: Snapshot) -> Iterator[Finding]:
             yield finding("service", service.spec.name, "no-console", problem, ENABLE)
 
 
-def unserved_route_findings(snapshot: Snapshot, advice: str) -> Iterator[Finding]:
+def unserved_route_findings(snapshot: Snapshot, advice: str, causes: Causes) -> Iterator[Finding]:
     """Reports each service with routes as unreachable. Call this if no proxy runs."""
     for service in sorted(services_with_routes(snapshot), key=lambda service: service.spec.name):
         if not service.stopped and not service.removing:
             domains = some_of(sorted({route.domain for route in service.spec.routes}))
             problem = f"is not reachable at {domains}: no proxy is known to run"
-            yield finding("service", service.spec.name, "unreachable", problem, advice, severity=CRITICAL)
+            found = finding("service", service.spec.name, "unreachable", problem, advice, severity=CRITICAL)
+            yield caused_by(causes, found)
 
 
 def command_to_choose_proxies(snapshot: Snapshot) -> str:
@@ -130,4 +140,5 @@ def missing_proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
         can_label = any(parse_constraint(text).key.startswith("node.labels.") for text in proxy.constraints)
         label = f"label a node with `{swarmctl('node update --label-add KEY=VALUE NODE')}`, or "
         advice = label + others if can_label else others
-    yield finding("swarm", "", "no-proxy", f"no node serves the domains: {reason}", advice, severity=CRITICAL)
+    found = finding("swarm", "", "no-proxy", f"no node serves the domains: {reason}", advice, severity=CRITICAL)
+    yield caused_by(causes_of_all(map(causes_if_down, selected)), found)

@@ -26,6 +26,7 @@ from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.volumes.backups.dates import completed_at
 from orchestrator.core.volumes.backups.schedule import backup_subjects, due_at, why_backup_cannot_start
 from orchestrator.core.volumes.backups.sets import backup_groups, last_complete_set_at
+from orchestrator.features.findings.causes import cause, caused_by
 from orchestrator.features.findings.finding import CRITICAL, NOTE, Kind, finding
 
 LATE = 3600.0  # seconds after its planned time at which a backup counts as missing
@@ -70,7 +71,8 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             )
         elif left:
             why, advice = f"{why}; {left.problem}", left.advice
-        yield finding(type_, name, kind, f"{what} {when}: {why}", advice)
+        causes = [cause("volume", name, "home-lost")] if name and kind == "backup-missing" else []
+        yield caused_by(causes, finding(type_, name, kind, f"{what} {when}: {why}", advice))
 
 
 def backup_set_findings(snapshot: Snapshot) -> Iterator[Finding]:

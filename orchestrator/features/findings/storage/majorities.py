@@ -14,6 +14,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_live
 from orchestrator.core.volumes.members import volumes_of
 from orchestrator.core.volumes.waits import remedy_of
+from orchestrator.features.findings.causes import caused_by, causes_if_down, causes_of_all
 from orchestrator.features.findings.finding import CRITICAL, WARNING, finding
 
 _MISSING_TASK_KINDS = (
@@ -41,7 +42,8 @@ def majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
             f"and it needs {needed}. It lacks {some_of([each.name for each in missing])}"
         )
         advice = _advice_to_regain_majority(snapshot, quorum, missing)
-        yield finding("service", members[0].service.spec.name, "no-majority", problem, advice, severity=CRITICAL)
+        found = finding("service", members[0].service.spec.name, "no-majority", problem, advice, severity=CRITICAL)
+        yield caused_by(causes_of_all(causes_if_down(snapshot.nodes.get(each.node_id)) for each in missing), found)
 
 
 def _is_down(members: Sequence[QuorumMember]) -> bool:
@@ -70,7 +72,9 @@ def add_quorum_state(snapshot: Snapshot, quorum: Quorum | None, found: Finding) 
     if quorum is None or all(each.is_healthy for each in members):
         return found
     if has_majority(members):
-        found.problem += f"; its quorum {quorum.name} still has its majority: {_describe_healthy_count(members)}"
+        state = f"; its quorum {quorum.name} still has its majority: {_describe_healthy_count(members)}"
+        found.problem += state
+        found.short_problem += state if found.short_problem else ""
         found.severity = WARNING if found.severity == CRITICAL else found.severity
     elif found.kind in _LOST_DATA_KINDS and _is_down(members):
         found.advice = (

@@ -3,7 +3,7 @@
 Notes name the replaced contents that nodes keep."""
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import is_superseded_volume, some_of, superseded_volume
@@ -16,6 +16,7 @@ from swarm.specs.syntax.wording import duration, memory
 from swarm.text.advice import swarmctl
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
+from swarm.v1.stacks_pb2 import Release
 
 from orchestrator.core.queries.advice import node_reference, node_references, origin_of
 from orchestrator.core.queries.volumes import volume_named
@@ -43,6 +44,13 @@ from orchestrator.core.volumes.leftovers import leftovers_of
 from orchestrator.core.volumes.members import quorum_using
 from orchestrator.core.volumes.sets import failover_time, volumes_with_later_writes
 from orchestrator.core.volumes.waits import describe_undecided_contents
+from orchestrator.features.findings.causes import (
+    Causes,
+    caused_by,
+    causes_if_down,
+    causes_if_down_or_full,
+    causes_of_all,
+)
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, Kind, finding
 from orchestrator.features.findings.storage.anonymous import lost_anonymous_volume_findings
 from orchestrator.features.findings.storage.comparisons import has_only_differing_files
@@ -56,6 +64,7 @@ from orchestrator.features.findings.storage.room import disk_space_finding
 LATE = 600.0  # seconds, or five periods of the volume, after which a copy should have been made
 FIRST_COPY_GRACE_PERIOD = 30.0  # seconds before the first copy from a new primary is expected
 MENTIONED_FOR = 86400.0  # seconds for which the promotion of a copy is mentioned
+SHORT_WAIT = 120.0  # seconds around the time of a failover in which the user need not do anything
 MAX_NAMED = 5  # volumes in one finding
 _CONFLICT: Kind = "contents-conflict"
 _NODES = f"{swarmctl('node ls')} shows which nodes are up"
@@ -75,7 +84,7 @@ def _findings_of_volume(snapshot: Snapshot, volume: types.Volume, now: float) ->
     if (replaced := lost_anonymous_volume_findings(snapshot, volume)) is not None:
         yield from replaced
         return
-    if problem := _unusable_volume_finding(snapshot, volume):
+    if problem := _unusable_volume_finding(snapshot, volume, now):
         yield problem
     if now - seconds_of(volume.rewind.at) < MENTIONED_FOR:
         yield from _mismatched_volume_findings(snapshot, volume)
@@ -97,18 +106,14 @@ def _findings_of_volume(snapshot: Snapshot, volume: types.Volume, now: float) ->
     yield from other_contents_findings(snapshot, volume.spec.name, volume.home.node_id)
 
 
-def _unusable_volume_finding(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
+def _unusable_volume_finding(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | None:
     """The finding for a volume that tasks cannot use, or None.
 
     Either its primary node is lost, or its contents may not be the newest."""
     name, primary = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
     if volume.home.node_id and is_lost(snapshot, volume):
-        return _lost_volume_finding(snapshot, volume)
-    if primary is not None:
-        problem = str(conflict_on(snapshot, name, primary) or "")
-    else:
-        problem = describe_undecided_contents(snapshot, volume) if has_primary(volume) else ""
-    if not problem:
+        return _lost_volume_finding(snapshot, volume, now)
+    if not (problem := _describe_conflict(snapshot, volume)):
         return None
     advice = f"choose its contents; the others are kept: {remedy_commands(snapshot, volume)}"
     if runs_despite_backup(snapshot, volume):
@@ -120,8 +125,13 @@ def _unusable_volume_finding(snapshot: Snapshot, volume: types.Volume) -> Findin
 
 def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
     """Whether `volume_findings` reports a conflict of the volume's contents."""
-    found = _unusable_volume_finding(snapshot, volume)
-    return found is not None and found.kind == _CONFLICT
+    return not (volume.home.node_id and is_lost(snapshot, volume)) and bool(_describe_conflict(snapshot, volume))
+
+
+def _describe_conflict(snapshot: Snapshot, volume: types.Volume) -> str:
+    if (primary := snapshot.nodes.get(volume.home.node_id)) is not None:
+        return str(conflict_on(snapshot, volume.spec.name, primary) or "")
+    return describe_undecided_contents(snapshot, volume) if has_primary(volume) else ""
 
 
 def copy_that_takes_over(snapshot: Snapshot, volume: types.Volume) -> CompleteCopy | None:
@@ -131,23 +141,51 @@ def copy_that_takes_over(snapshot: Snapshot, volume: types.Volume) -> CompleteCo
     return successor_copy(snapshot, volume) if fails_over and is_lost(snapshot, volume) else None
 
 
-def _lost_volume_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
+def _failover_at(snapshot: Snapshot, volume: types.Volume) -> float:
+    """The wall-clock time at which a copy takes over from a primary node that is down. 0 if the node is not down."""
+    primary = snapshot.nodes.get(volume.home.node_id)
+    since = 0.0 if primary is None or is_missing_on_primary(snapshot, volume) else seconds_of(primary.status.since)
+    return since and since + max(TAKEOVER_DELAY, failover_time(snapshot, volume))
+
+
+def advice_to_wait_for_failover(snapshot: Snapshot, volumes: Sequence[types.Volume]) -> str:
+    """Says where and when the copies of these volumes take over. Empty unless all of them fail over by themselves."""
+    copies = [copy for volume in volumes if (copy := copy_that_takes_over(snapshot, volume))]
+    if not copies or len(copies) < len(volumes):
+        return ""
+    at = max(_failover_at(snapshot, volume) for volume in volumes)
+    when = f"at {show_time(at, '', seconds=True)}" if at else "in a moment"
+    return f"wait: the copy on {node_name(copies[0].node)} takes over by itself {when}"
+
+
+def _lost_volume_finding(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding:
     primary, copy = snapshot.nodes.get(volume.home.node_id), copy_that_takes_over(snapshot, volume)
     where, gone = describe_loss(snapshot, volume), is_missing_on_primary(snapshot, volume)
     back = "let its host join again" if primary is None else f"bring the {'files' if gone else 'node'} back"
     advice = f"{back}. Or continue elsewhere: {remedy_commands(snapshot, volume)}"
     since = seconds_of(primary.status.since) if primary is not None and not gone else 0.0
+    short = ""
     if copy is not None:
         where += f"; the copy on {node_name(copy.node)} will take over"
         advice = f"wait for that, or {advice}"
-        if since:
-            where += f" at {show_time(since + max(TAKEOVER_DELAY, failover_time(snapshot, volume)), '', seconds=True)}"
+        if at := _failover_at(snapshot, volume):
+            where += f" at {show_time(at, '', seconds=True)}"
+            short = _describe_imminent_failover(copy, at - now)
     if best := copy or default_copy(snapshot, volume):
         which = "that copy" if copy else f"its copy on {node_name(best.node)}"
         where += f"; {which} dates from {_format_copy_time(best)}, and {last_compared(best.held.comparison)}"
     severity = CRITICAL if copy is None else WARNING
     found = finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
+    caused_by(() if gone else causes_if_down(primary), found, short_problem=short, needs_advice=not short)
     return add_quorum_state(snapshot, quorum_using(snapshot, volume), found)
+
+
+def _describe_imminent_failover(copy: CompleteCopy, seconds_left: float) -> str:
+    """The short text for a failover. Empty if the user may want to act: it is far off or overdue, or the copy differs."""
+    if abs(seconds_left) > SHORT_WAIT or copy.held.comparison.differing:
+        return ""
+    when = f"in {math.ceil(seconds_left)} s" if seconds_left > 0 else "now"
+    return f"fails over to {node_name(copy.node)} {when}, with its copy of {_format_copy_time(copy)}"
 
 
 def _moving_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
@@ -160,7 +198,7 @@ def _moving_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
         moves += f"; {min(100, 100 * held.compared_bytes // held.size_bytes)}% of the copy there is compared"
     if node is not None and node.spec.availability == types.AVAILABILITY_DRAIN:
         back = swarmctl("node update --availability active {}", node_reference(snapshot, node))
-    return finding(
+    found = finding(
         "volume",
         volume.spec.name,
         "moving",
@@ -168,6 +206,7 @@ def _moving_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
         f"to keep it on {here}: {back}" if problem else "",
         severity=WARNING if problem else NOTE,
     )
+    return caused_by(causes_if_down_or_full(snapshot.nodes.get(volume.home.next_node_id)), found)
 
 
 def _late_copies_finding(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | None:
@@ -176,15 +215,17 @@ def _late_copies_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
     wanted, copies = volume.spec.copies.count, copies_of(snapshot, volume)
     recent = [copy for copy in copies if now - seconds_of(copy.held.contents_at) < max_age]
     age, problem = now - seconds_of(volume.home.since), _copy_problem(snapshot, volume)
-    remedy = _advice_after_failed_copy(snapshot, volume, now)
+    remedy, causes = _advice_after_failed_copy(snapshot, volume, now), _causes_of_late_copies(snapshot, volume, recent)
     if len(recent if age >= max_age else copies) >= wanted or age < FIRST_COPY_GRACE_PERIOD:
         if not problem or volume.home.next_node_id:
             return None
-        return finding("volume", volume.spec.name, "copy-failed", f"was not copied: {problem}", remedy)
+        return caused_by(
+            causes, finding("volume", volume.spec.name, "copy-failed", f"was not copied: {problem}", remedy)
+        )
     reason = f": {problem}" if problem else "" if len(volume.copies) >= wanted else ": no other node can hold one"
     is_busy = not reason and all(can_receive(snapshot.nodes.get(copy.node_id)) for copy in volume.copies)
     newest = f", the newest of {_format_copy_time(copies[0])} on {node_name(copies[0].node)}" if copies else ""
-    return finding(
+    found = finding(
         "volume",
         volume.spec.name,
         "copies-late",
@@ -192,6 +233,14 @@ def _late_copies_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
         remedy if problem else "a copy is under way; a large volume takes long" if is_busy else _NODES,
         severity=WARNING if problem or age >= LATE else NOTE,
     )
+    return caused_by(causes, found)
+
+
+def _causes_of_late_copies(snapshot: Snapshot, volume: types.Volume, recent: Sequence[CompleteCopy]) -> Causes:
+    """The problems of the nodes that should have copies. Empty if a healthy node lacks a recent copy too."""
+    healthy = {copy.node.id for copy in recent if can_receive(copy.node)}
+    others = (snapshot.nodes.get(copy.node_id) for copy in volume.copies if copy.node_id not in healthy)
+    return causes_of_all(map(causes_if_down_or_full, others))
 
 
 def slow_copies_finding(snapshot: Snapshot, volume: types.Volume, copies: types.VolumeCopies) -> Finding | None:
@@ -328,36 +377,46 @@ def other_contents_findings(snapshot: Snapshot, name: str, node_id: str) -> Iter
         )
 
 
-def _superseded_volume_findings(snapshot: Snapshot) -> Iterator[Finding]:  # noqa: C901
+def _superseded_volume_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """Reports the volumes NAME.before-TIME, which keep replaced contents and which no prune removes.
 
     Volumes that `volume rm` cannot remove now are omitted."""
     kept: dict[str, list[tuple[types.UsedVolume, types.Node]]] = {}
     for node in snapshot.nodes:
-        if node.status.state == types.NODE_STATE_READY:
-            for used in node.description.used_volumes:
-                if not is_superseded_volume(used.name) or has_only_differing_files(snapshot, used):
-                    continue
-                if _is_set_aside(node, used.name):
-                    continue
-                if not any(users_of(snapshot, types.Volume(spec=types.VolumeSpec(name=used.name)))):
-                    kept.setdefault(used.name.rpartition(".")[0], []).append((used, node))
+        for used in node.description.used_volumes:
+            if _is_removable_superseded_volume(snapshot, node, used):
+                kept.setdefault(used.name.rpartition(".")[0], []).append((used, node))
     one_way = sorted((each for each in snapshot.releases if each.one_way), key=lambda each: each.number)
     for name, found in sorted(kept.items()):
         found.sort(key=lambda pair: (pair[0].name, node_name(pair[1])))
-        shown = [f"{used.name} on {node_name(node)}{_format_size(used, ' ({})')}" for used, node in found]
-        total = sum(used.size_bytes for used, _ in found)
-        in_all = f"; {memory(total)} in all" if total and len(found) > 1 else ""
-        names = list(dict.fromkeys(used.name for used, _ in found[:MAX_NAMED]))
-        way_back = ""
-        what, advice = "earlier contents", "if you no longer need them: " + swarmctl("volume rm {}", names)
-        for release in one_way:
-            if superseded_volume(name, release.snapshots.at.seconds) in names:
-                what = f"contents from before the one-way release {release.number}"
-                if commands := commands_to_return_to_snapshots(snapshot, release):
-                    way_back = f"; to return to them, without all later writes: {commands}"
-        problem = f"keeps {what}: {some_of(shown, MAX_NAMED)}{in_all}"
-        yield finding("volume", name, "contents-set-aside", problem, advice + way_back, severity=NOTE)
+        yield _superseded_contents_finding(snapshot, name, found, one_way)
+
+
+def _is_removable_superseded_volume(snapshot: Snapshot, node: types.Node, used: types.UsedVolume) -> bool:
+    if node.status.state != types.NODE_STATE_READY or not is_superseded_volume(used.name):
+        return False
+    if has_only_differing_files(snapshot, used) or _is_set_aside(node, used.name):
+        return False
+    return not any(users_of(snapshot, types.Volume(spec=types.VolumeSpec(name=used.name))))
+
+
+def _superseded_contents_finding(
+    snapshot: Snapshot, name: str, found: Sequence[tuple[types.UsedVolume, types.Node]], one_way: Sequence[Release]
+) -> Finding:
+    """The note for the superseded contents of one volume. `one_way` has all one-way releases, oldest first."""
+    shown = [f"{used.name} on {node_name(node)}{_format_size(used, ' ({})')}" for used, node in found]
+    total = sum(used.size_bytes for used, _ in found)
+    in_all = f"; {memory(total)} in all" if total and len(found) > 1 else ""
+    names = list(dict.fromkeys(used.name for used, _ in found[:MAX_NAMED]))
+    way_back = ""
+    what, advice = "earlier contents", "if you no longer need them: " + swarmctl("volume rm {}", names)
+    for release in one_way:
+        if superseded_volume(name, release.snapshots.at.seconds) in names:
+            what = f"contents from before the one-way release {release.number}"
+            if commands := commands_to_return_to_snapshots(snapshot, release):
+                way_back = f"; to return to them, without all later writes: {commands}"
+    problem = f"keeps {what}: {some_of(shown, MAX_NAMED)}{in_all}"
+    return finding("volume", name, "contents-set-aside", problem, advice + way_back, severity=NOTE)
 
 
 def _is_set_aside(node: types.Node, name: str) -> bool:

@@ -13,6 +13,7 @@ from orchestrator.core.images.holders import can_hold
 from orchestrator.core.queries.advice import node_references
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.tables import node_name
+from orchestrator.features.findings.causes import caused_by, causes_if_down
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.features.findings.workloads.outages import STALLED_AFTER
 
@@ -38,6 +39,12 @@ def _describe_need(snapshot: Snapshot, image: Image, running: list[str]) -> str:
     return f"the next build of {some_of(names)} needs" if names else ""
 
 
+def image_subject(snapshot: Snapshot, image: Image) -> str:
+    """The name under which findings report the image."""
+    name = catalog.name_in_use(snapshot, image) or next((each.name for each in image.names), "")
+    return f"{name}@{image.id[7:19]}"
+
+
 def _variant_findings(snapshot: Snapshot, image: Image, variant: ImageVariant, now: float) -> Iterator[Finding]:
     holders = catalog.live_holders(snapshot, variant)
     if len(holders) >= min(2, len(snapshot.nodes)):
@@ -49,25 +56,28 @@ def _variant_findings(snapshot: Snapshot, image: Image, variant: ImageVariant, n
     ]
     if not (need := _describe_need(snapshot, image, running)):
         return
-    name = f"{catalog.name_in_use(snapshot, image) or image.names[0].name}@{image.id[7:19]}"
+    name = image_subject(snapshot, image)
     subject = f"for {show_platform(variant.platform)} " if image.index else ""
     others = [each for each in variant.holders if all(each.node_id != node.id for node in holders)]
+    causes = [key for each in others if each.confirmed for key in causes_if_down(snapshot.nodes.get(each.node_id))]
     if not holders:
         away = node_references(snapshot, (each.node_id for each in others if each.confirmed))
         advice = f"bring back node {away}; or {_REBUILD_ADVICE}" if away else _REBUILD_ADVICE
         problem = f"{subject}is on no ready node that keeps it, and {need} it"
         if catalog.is_only_for_rollbacks(snapshot, image):
-            yield finding("image", name, "image-lost", f"{problem}; backups leave it out", "", severity=NOTE)
+            found = finding("image", name, "image-lost", f"{problem}; backups leave it out", "", severity=NOTE)
         else:
-            yield finding("image", name, "image-lost", problem, advice, severity=CRITICAL if running else WARNING)
+            found = finding("image", name, "image-lost", problem, advice, severity=CRITICAL if running else WARNING)
+        yield caused_by(causes, found)
         return
     problem = f"{subject}is only on node {node_name(holders[0])}, and {need} it"
     asked = [each for each in others if not each.confirmed and can_hold(snapshot.nodes.get(each.node_id))]
     names = node_references(snapshot, (each.node_id for each in asked))
     if asked and all(now < seconds_of(each.since) + STALLED_AFTER for each in asked):
-        yield finding("image", name, "image-one-holder", f"{problem}; {names} is fetching it", "", severity=NOTE)
+        found = finding("image", name, "image-one-holder", f"{problem}; {names} is fetching it", "", severity=NOTE)
+        yield caused_by(causes, found, short_problem=f"{subject}is being copied to {names}")
     elif asked:
         yield finding("image", name, "image-one-holder", problem, f"swarmd's log on {names} says why it has no copy")
     else:
         advice = "add a node, or make one ready, active, up to date and with room on its disk"
-        yield finding("image", name, "image-one-holder", problem, advice)
+        yield caused_by(causes, finding("image", name, "image-one-holder", problem, advice))

@@ -16,6 +16,7 @@ from orchestrator.core.queries.servers import is_public, is_server
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import has_run, is_live, is_unready, is_wanted
+from orchestrator.features.findings.causes import caused_by, causes_if_down
 from orchestrator.features.findings.finding import CRITICAL, NOTE, finding
 
 STALLED_AFTER = 600.0  # seconds
@@ -48,7 +49,9 @@ def why_down(
     return stall_reason(snapshot, service, now) or state
 
 
-def abandoned_findings(service: types.Service, tasks: Sequence[types.Task], counts: Counts) -> Iterator[Finding]:
+def abandoned_findings(
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], counts: Counts
+) -> Iterator[Finding]:
     """Reports missing tasks that nothing will start: they exited with 0, or no node can run their global service."""
     name = service.spec.name
     if service.stopped or is_job(service.spec) or UNFINISHED_DEPLOY in service.spec.task.placement.constraints:
@@ -61,7 +64,9 @@ def abandoned_findings(service: types.Service, tasks: Sequence[types.Task], coun
     stop = f"If it is not needed: {swarmctl('service stop {}', name)}"
     if not counts.desired:
         advice = f"`{explain}` says why. {stop}"
-        yield finding("service", name, "down", "is down: no node can run it", advice, severity=CRITICAL)
+        found = finding("service", name, "down", "is down: no node can run it", advice, severity=CRITICAL)
+        last = _newest_task_that_ran(tasks)
+        yield caused_by(causes_if_down(snapshot.nodes.get(last.node_id)) if last else (), found)
         return
     completed = (each for each in tasks if is_wanted(each) and each.status.state == types.TASK_STATE_COMPLETE)
     task = max(completed, key=lambda each: seconds_of(each.status.recorded_at), default=None)

@@ -41,12 +41,18 @@ from orchestrator.core.store.states import has_run, is_ended, is_live
 from orchestrator.core.volumes import homes
 from orchestrator.core.volumes.slots import local_volumes
 from orchestrator.core.volumes.waits import remedy_of
+from orchestrator.features.findings.causes import caused_by
 from orchestrator.features.findings.finding import CRITICAL, NOTE, STEP, WARNING, finding
 from orchestrator.features.findings.stacks.releases import advice_for_paused_update, crashing_finding
 from orchestrator.features.findings.storage.majorities import add_quorum_state_if_tasks_missing
 from orchestrator.features.findings.storage.replicas import split_replica_findings
-from orchestrator.features.findings.storage.volumes import copy_that_takes_over, has_conflict, other_contents_findings
+from orchestrator.features.findings.storage.volumes import (
+    advice_to_wait_for_failover,
+    has_conflict,
+    other_contents_findings,
+)
 from orchestrator.features.findings.storage.waits import advise_task
+from orchestrator.features.findings.workloads.causes import causes_of_missing_tasks
 from orchestrator.features.findings.workloads.outages import abandoned_findings, start_timeout, unready_task, why_down
 
 ROLLED_BACK_FOR = 86400.0  # seconds for which a rollback is mentioned
@@ -75,94 +81,137 @@ def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) ->
             yield from _slow_stop_findings(snapshot, service, now)
 
 
-def _task_findings(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:  # noqa: C901
-    name, found = service.spec.name, counts.of(service)
+def _task_findings(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Iterator[Finding]:
+    """Reports the main reason why tasks do not run, a blocked update or drain, and recent events."""
+    found = counts.of(service)
     # A slot that a drain leaves running gets one finding: it waits for its data, or it is held.
     held = {each.task.slot for each in tasks_without_successor(snapshot, service, now)}
     tasks = [task for task in snapshot.tasks.of_service(service.id) if not task.canary]
     tasks = [task for task in tasks if task.slot not in held or not is_ended(task)]
-    current = [task for task in tasks if not is_of_earlier_run(service, task)]
-    missing = _lacks_tasks(found)
-    unplaced, severity = _unplaced_tasks(tasks), _severity(service, found)
-    waits_since = _earliest_creation_time(unplaced)
-    loop = None if is_skipped(snapshot, service) else crash_loop(service, current, now)
-    release = crashing_release(snapshot, service)
-    if (loop or release) and not is_job(service.spec) and not service.stopped and not has_steady_task(tasks, now):
-        severity = CRITICAL  # also between two crashes
+    crashing = _crashing_finding(snapshot, service, tasks, found, now)
+    severity = crashing.severity if crashing else _severity(service, found)
     if is_paused(service):
-        yield finding(
-            "service",
-            name,
-            "update-paused",
-            f"has stopped changing: {service.update_status.message}",
-            advice_for_paused_update(snapshot, service, now),
-            severity=severity,
-            since=seconds_of(service.update_status.completed_at),
-        )
-    elif waiting := [(task, remedy) for task in filter(is_live, tasks) if (remedy := remedy_of(task))]:
-        first, remedy = waiting[0]
-        held.discard(first.slot)
-        where, advice = remedy.problem, advise_task(snapshot, first)
-        volumes = list(homes.volumes_with_primary(snapshot, service.spec.task, name, first.slot))
-        if volumes and all(copy_that_takes_over(snapshot, each) for each in volumes):
-            advice = "wait, because a copy takes over by itself; the volume's finding says when"
-        if volume := next((each for each in volumes if has_conflict(snapshot, each)), None):
-            where, advice = f"see the conflict of volume {volume.spec.name}", ""  # its finding has the details
-        problem, since = (
-            f"waits for its data ({_describe_running_count(found)}): {where}",
-            waits_since or _earliest_creation_time([first]),
-        )
-        yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=since)
-    elif release:
-        yield crashing_finding(
-            snapshot, service, release, now, running=_describe_running_count(found), severity=severity
-        )
-    elif loop:
-        problem, advice = (
-            f"keeps failing ({_describe_running_count(found)}): {loop.reason}",
-            _advice_for_failed_task(snapshot, service, loop.task),
-        )
-        yield finding(
-            "service",
-            name,
-            "crashing",
-            problem,
-            advice,
-            severity=severity,
-            since=crash_loop_began_at(service, current, now),
-        )
-    elif (run := _last_ended_run(service)) is not None and run.failed:
-        reason = "it exceeded the job's timeout" if run.timed_out else counts.problem(service)
-        yield finding(
-            "service",
-            name,
-            "job-failed",
-            "failed in its last run" + (f": {reason}" if reason else ""),
-            swarmctl("service logs --all {}", name),
-            since=seconds_of(run.ended_at),
-        )
-    elif missing and (reason := counts.problem(service)):
-        yield finding(
-            "service",
-            name,
-            "lacks-tasks",
-            f"lacks tasks ({_describe_running_count(found)}): {reason}",
-            swarmctl("service explain {}", name)
-            if unplaced
-            else _advice_for_failed_task(snapshot, service, newest_failed(tasks)),
-            severity=severity,
-            since=waits_since,
-        )
+        yield _paused_update_finding(snapshot, service, severity, now)
+    elif waiting := next((task for task in tasks if is_live(task) and remedy_of(task)), None):
+        held.discard(waiting.slot)
+        since = _earliest_creation_time(_unplaced_tasks(tasks) or [waiting])
+        yield _waits_for_data_finding(snapshot, service, waiting, found, now, severity=severity, since=since)
+    elif failure := crashing or _failed_run_finding(counts, service):
+        yield failure
+    elif _lacks_tasks(found) and (reason := counts.problem(service)):
+        lack = _lacks_tasks_finding(snapshot, service, tasks, found, reason)
+        yield caused_by(causes_of_missing_tasks(snapshot, service, now), lack)
     else:
-        yield from _progress_findings(snapshot, service, tasks, found, now)
-    yield from abandoned_findings(service, tasks, found)
-    may_be_held = found.healthy < found.left or service.spec.mode.HasField("global")  # `left` omits drained nodes
-    may_be_held = may_be_held or forms_quorum(snapshot, service)
-    if hold := (held and find_drain_block(snapshot, service, now)) or (
-        may_be_held and find_lasting_block(snapshot, service, now)
-    ):
-        yield finding("service", name, "held", f"waits: {hold.reason}", hold.advice)
+        for each in _progress_findings(snapshot, service, tasks, found, now):
+            yield caused_by(causes_of_missing_tasks(snapshot, service, now), each, needs_advice=not each.note)
+    yield from abandoned_findings(snapshot, service, tasks, found)
+    yield from _held_findings(snapshot, service, found, now, is_drain_held=bool(held))
     yield from _recent_event_findings(snapshot, service, tasks, now)
+
+
+def _paused_update_finding(snapshot: Snapshot, service: types.Service, severity: str, now: float) -> Finding:
+    return finding(
+        "service",
+        service.spec.name,
+        "update-paused",
+        f"has stopped changing: {service.update_status.message}",
+        advice_for_paused_update(snapshot, service, now),
+        severity=severity,
+        since=seconds_of(service.update_status.completed_at),
+    )
+
+
+def _waits_for_data_finding(
+    snapshot: Snapshot,
+    service: types.Service,
+    task: types.Task,
+    found: Counts,
+    now: float,
+    *,
+    severity: str,
+    since: float,
+) -> Finding:
+    """The finding for a service whose `task` waits for its data."""
+    name, remedy = service.spec.name, remedy_of(task) or types.Remedy()
+    volumes = list(homes.volumes_with_primary(snapshot, service.spec.task, name, task.slot))
+    failover = advice_to_wait_for_failover(snapshot, volumes)
+    where, advice = remedy.problem, failover or advise_task(snapshot, task)
+    if volume := next((each for each in volumes if has_conflict(snapshot, each)), None):
+        where, advice = f"see the conflict of volume {volume.spec.name}", ""  # its finding has the details
+    waits = f"waits for its data ({_describe_running_count(found)})"
+    return caused_by(
+        causes_of_missing_tasks(snapshot, service, now),
+        finding("service", name, "waits-for-data", f"{waits}: {where}", advice, severity=severity, since=since),
+        short_problem=waits if volumes else "",  # the volume's finding says the rest
+        needs_advice=not failover,
+    )
+
+
+def _crashing_finding(
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: Counts, now: float
+) -> Finding | None:
+    """The finding for a service whose tasks keep failing. None for other services."""
+    current, running = [task for task in tasks if not is_of_earlier_run(service, task)], _describe_running_count(found)
+    if release := crashing_release(snapshot, service):
+        severity = _severity_of_crashes(service, tasks, found, now)
+        return crashing_finding(snapshot, service, release, now, running=running, severity=severity)
+    if is_skipped(snapshot, service) or not (loop := crash_loop(service, current, now)):
+        return None
+    return finding(
+        "service",
+        service.spec.name,
+        "crashing",
+        f"keeps failing ({running}): {loop.reason}",
+        _advice_for_failed_task(snapshot, service, loop.task),
+        severity=_severity_of_crashes(service, tasks, found, now),
+        since=crash_loop_began_at(service, current, now),
+    )
+
+
+def _severity_of_crashes(service: types.Service, tasks: Sequence[types.Task], found: Counts, now: float) -> str:
+    """Crashes are critical if no task runs steadily, even while one runs between two crashes."""
+    is_down = not is_job(service.spec) and not service.stopped and not has_steady_task(tasks, now)
+    return CRITICAL if is_down else _severity(service, found)
+
+
+def _failed_run_finding(counts: TaskCounts, service: types.Service) -> Finding | None:
+    """The finding for a job whose last run has failed. None for other services."""
+    if (run := _last_ended_run(service)) is None or not run.failed:
+        return None
+    name, reason = service.spec.name, "it exceeded the job's timeout" if run.timed_out else counts.problem(service)
+    problem, advice = (
+        "failed in its last run" + (f": {reason}" if reason else ""),
+        swarmctl("service logs --all {}", name),
+    )
+    return finding("service", name, "job-failed", problem, advice, since=seconds_of(run.ended_at))
+
+
+def _lacks_tasks_finding(
+    snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: Counts, reason: str
+) -> Finding:
+    name, unplaced = service.spec.name, _unplaced_tasks(tasks)
+    explain = swarmctl("service explain {}", name)
+    return finding(
+        "service",
+        name,
+        "lacks-tasks",
+        f"lacks tasks ({_describe_running_count(found)}): {reason}",
+        explain if unplaced else _advice_for_failed_task(snapshot, service, newest_failed(tasks)),
+        severity=_severity(service, found),
+        since=_earliest_creation_time(unplaced),
+    )
+
+
+def _held_findings(
+    snapshot: Snapshot, service: types.Service, found: Counts, now: float, *, is_drain_held: bool
+) -> Iterator[Finding]:
+    """Reports an update or a drain that cannot stop a task until a user acts."""
+    may_be_held = found.healthy < found.left or service.spec.mode.HasField("global")  # `left` omits drained nodes
+    hold = find_drain_block(snapshot, service, now) if is_drain_held else None
+    if not hold and (may_be_held or forms_quorum(snapshot, service)):
+        hold = find_lasting_block(snapshot, service, now)
+    if hold:
+        yield finding("service", service.spec.name, "held", f"waits: {hold.reason}", hold.advice)
 
 
 def _progress_findings(

@@ -24,6 +24,7 @@ MAX_ID = (1 << 31) - 1  # of a user or group, as in Docker
 MAX_MODE = 0o7777
 MAX_COPIES = 7
 SHORTEST_PERIOD, DEFAULT_COPY_INTERVAL = 1.0, 60.0  # seconds between two copies
+REPORT_INTERVAL = 120.0  # seconds between two reports of a copy that differ only in times; each costs a log entry
 MAX_OPTION = 4000  # characters; the kernel accepts one page
 
 

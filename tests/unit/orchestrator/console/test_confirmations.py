@@ -160,9 +160,9 @@ async def test_a_drain_has_the_warnings_of_its_dry_run(swarm: Swarm, sites: tupl
     site, _ = sites
     earlier = await ask(site, "drain", "host1")
     run(swarm, WEB)
-    warning = "service web keeps serving"
+    warning = "service web would keep serving"
     assert warning in swarm.run("node drain --dry-run host1") and warning in await ask(site, "drain", "host1")
-    assert "It would now say: service web is affected" in text(await answer(site, earlier))
+    assert "It would now say: service web would be affected" in text(await answer(site, earlier))
     assert "Drain" not in swarm.run("node ls")
     await confirm(site, "drain", "host1")
     assert "Drain" in swarm.run("node ls")
@@ -206,7 +206,7 @@ async def test_a_drain_moves_no_volume_that_it_did_not_show(swarm: Swarm, sites:
     assert "Drain" not in swarm.run("node ls")
     for said in (await ask(site, "drain", "w1"), swarm.run("node drain --dry-run w1")):
         assert "Moving a volume interrupts its service" in said and "This affects db" in said
-        assert "service db is back by itself" in said
+        assert "service db would return by itself" in said
     swarm.run("service stop --detach db")
     question = await ask(site, "drain", "w1")
     for said in (question, swarm.run("node drain --dry-run w1")):

@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
+from swarm.basics.names import STACK_LABEL
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding, GetStatusResponse
 
@@ -116,14 +117,14 @@ def test_a_members_status_says_nothing_of_the_nodes_whose_problems_it_omits() ->
 def test_forecasts_name_the_remedy_and_change_nothing(managers: ServedApi, run: Run) -> None:
     before = managers.api.snapshot.index
     expected = """Without w1:
-! service web does not return by itself: it needs the volume uploads
-! volume uploads does not return by itself: no copy or backup of it is known to be left
+! service web would not return by itself: it needs the volume uploads
+! volume uploads would not return by itself: no known copy or backup of it would be left
   → swarmctl volume create --copies 1 --failover 30s uploads
 """
     assert run("status", "--without", "w1") == run("status", "--without", "zone=a") == (0, expected)
     each = json.loads(run("status", "--without", "each", "--format", "json")[1])["forecasts"]
     assert [(one["nodes"], one["keeps_quorum"]) for one in each] == [(["host1"], False), (["w1"], True)]
-    assert "service web is back by itself" in run("node", "drain", "--dry-run", "w1")[1]
+    assert "service web would return by itself" in run("node", "drain", "--dry-run", "w1")[1]
     removal = expected.replace("Without", "After the removal of")
     assert run("node", "rm", "--dry-run", "--force", "w1") == (0, removal)
     assert run("node", "rm", "--dry-run", "w1") == (10, removal)
@@ -147,3 +148,55 @@ def test_plain_status_sums_up_the_forecast_unless_the_swarm_is_large(
     managers.commit([Create(worker(f"w{number}", number)) for number in range(3, 60)])
     assert main.run(["--host", managers.host, "status"]) == 0
     assert not capsys.readouterr().err
+
+
+def test_a_name_selects_a_service_or_else_a_stack(managers: ServedApi, run: Run) -> None:
+    def create(name: str, stack: str) -> None:
+        spec = web()
+        spec.name, spec.labels[STACK_LABEL] = name, stack
+        managers.commit([Create(types.Service(id=f"id-{name}", spec=spec, stopped=True))])
+
+    create("shop_web", "shop")
+    create("blog_web", "blog")
+    down = worker("w1", 2)
+    down.status.state = types.NODE_STATE_DOWN
+    managers.commit([Create(down)])
+    stopped = "\n- service shop_web is stopped"
+    code, out = run("status", "shop")
+    assert code == 0 and out.startswith(f"Stack shop is healthy: 1 service, 0 running tasks\n{stopped}")
+    assert "blog" not in out and "w1" not in out and run("status")[0] == 1
+    assert run("status", "shop_web")[1].startswith(f"Service shop_web is healthy: 0 running tasks\n{stopped}")
+    (forecast,) = json.loads(run("status", "shop", "--without", "host1", "--format", "json")[1])["forecasts"]
+    assert [each["name"] for each in forecast["effects"]] == ["shop_web"]
+    assert run("status", "shop_web", "--without", "host1") == (2, "")
+    assert run("status", "nobody") == (3, "")
+    create("shop", "other")
+    assert run("status", "shop")[1].startswith("Service shop is healthy")
+
+
+def test_many_similar_effects_are_summed_up_and_shared_advice_is_given_once() -> None:
+    node = {"type": "node", "name": "w1", "kind": "down"}
+    like = {
+        "type": "volume",
+        "kind": "copy-failed",
+        "problem": "was not copied",
+        "advice": "drain w1",
+        "causes": [node],
+    }
+    findings = [*(Finding(name=f"v{number}", **like) for number in range(6)), Finding(problem="is down", **node)]
+    assert list(status_lines(GetStatusResponse(findings=findings, only_teams=True, leader="m1"), 80)) == [
+        "1 problem in your teams: 0 services, 0 running tasks",
+        "",
+        "! node w1 is down",
+        "  ↳ volume v0 was not copied",
+        "    → drain w1",
+        "  ↳ volume v1 was not copied",
+        "  ↳ volume v2 was not copied",
+        "  ↳ 3 more volumes have the problem copy-failed: v3, v4, v5",
+    ]
+
+
+def test_findings_that_name_each_other_as_causes_are_both_shown() -> None:
+    findings = [Finding(name=name, causes=[{"name": other}]) for name, other in ("ab", "ba")]
+    lines = list(status_lines(GetStatusResponse(findings=findings), 200))
+    assert lines[0].startswith("1 problem") and [line.split()[-1] for line in lines[2:]] == ["b", "a"]

@@ -1,0 +1,105 @@
+"""Selects the findings that concern one stack or one service, for `swarmctl status NAME`. Pure."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from swarm.basics.errors import NotFound
+from swarm.basics.names import STACK_LABEL
+from swarm.text.advice import swarmctl
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import Service
+
+from orchestrator.core.images import catalog
+from orchestrator.core.queries.lookup import find_service
+from orchestrator.core.queries.stacks import services_of, stack_by_prefix, stack_names
+from orchestrator.core.queries.volumes import volume_named
+from orchestrator.core.store import Snapshot
+from orchestrator.core.store.states import is_wanted
+from orchestrator.core.volumes.homes import users_of
+from orchestrator.features.findings.causes import identity_of
+from orchestrator.features.findings.teams import HARMFUL_NODE_KINDS, INCOMPLETE_STATUS_KINDS
+from orchestrator.features.findings.workloads.images import image_subject
+
+_ROUTING_KINDS = ("no-proxy", "address-unheld", "address-doubled", "proxy-dns")  # of the swarm; they concern all routes
+
+
+class Scope(NamedTuple):
+    """A stack and its services, or a single service. In that case, `stack` is empty."""
+
+    services: Sequence[Service]
+    stack: str = ""
+
+    @property
+    def backup_name(self) -> str:
+        """The name under which the status lists its backups."""
+        return self.stack or self.services[0].spec.labels.get(STACK_LABEL) or self.services[0].spec.name
+
+
+def find_scope(snapshot: Snapshot, reference: str) -> Scope:
+    """The service with this name, else the stack with this name, else the service whose id begins so.
+
+    Raises NotFound, InvalidArgument (ambiguous)."""
+    if not snapshot.services.named(reference) and reference in stack_names(snapshot):
+        return Scope(services_of(snapshot, reference), reference)
+    try:
+        return Scope([find_service(snapshot, reference)])
+    except NotFound:
+        lists = f"`{swarmctl('stack ls')}` and `{swarmctl('service ls')}` list what is there"
+        raise NotFound(f'stack or service "{reference}" was not found; {lists}') from None
+
+
+def findings_in_scope(
+    snapshot: Snapshot, findings: Sequence[Finding], scope: Scope, *, has_leader: bool
+) -> list[Finding]:
+    """The findings about the scope's objects and the nodes that run its tasks, and all their causes.
+
+    It also keeps the findings that say why the list may be incomplete or outdated."""
+    subjects, stacks = _subjects_of(snapshot, scope), stack_names(snapshot)
+    names = {service.spec.name for service in scope.services}
+    tasks = (task for service in scope.services for task in snapshot.tasks.of_service(service.id))
+    nodes = {snapshot.nodes.name_of(task.node_id) for task in tasks if is_wanted(task)}
+    has_routes = any(service.spec.routes for service in scope.services)
+
+    def concerns_scope(found: Finding) -> bool:
+        match found.type:
+            case "node":
+                return found.name in nodes and found.kind in HARMFUL_NODE_KINDS
+            case "manager":
+                return not has_leader and not found.note
+            case "swarm":
+                return (found.type, found.kind) in INCOMPLETE_STATUS_KINDS or (
+                    has_routes and found.kind in _ROUTING_KINDS
+                )
+            case "volume" if scope.stack and stack_by_prefix(stacks, found.name) == scope.stack:
+                return True
+            case "volume":
+                return any(each.spec.name in names for each in users_of(snapshot, volume_named(snapshot, found.name)))
+        return (found.type, found.name) in subjects
+
+    return _with_causes(findings, list(filter(concerns_scope, findings)))
+
+
+def _subjects_of(snapshot: Snapshot, scope: Scope) -> set[tuple[str, str]]:
+    """The types and names of the stack, and of its services with their certificates, networks and images."""
+    subjects = {("stack", scope.stack), ("source", scope.stack)}
+    for service in scope.services:
+        networks = filter(None, (snapshot.networks.get(each.network) for each in service.spec.task.networks))
+        subjects.add(("service", service.spec.name))
+        subjects.update(("certificate", route.domain) for route in service.spec.routes)
+        subjects.update(("network", network.spec.name) for network in networks)
+    ids = {service.id for service in scope.services}
+    for image in catalog.table(snapshot):
+        if any(each.id in ids for each in catalog.services_of(snapshot, image)):
+            subjects.add(("image", image_subject(snapshot, image)))
+    return subjects
+
+
+def _with_causes(findings: Sequence[Finding], chosen: list[Finding]) -> list[Finding]:
+    """The chosen findings, their causes, and the causes of those, in the order of `findings`."""
+    by_identity = {identity_of(each): each for each in findings}
+    kept = set(map(identity_of, chosen))
+    while chosen:
+        causes = set(map(identity_of, chosen.pop().causes)) - kept
+        kept |= causes
+        chosen += (by_identity[each] for each in causes)
+    return [each for each in findings if identity_of(each) in kept]
