@@ -69,19 +69,34 @@ class TaskSupervisor:
         if self._recovered:
             log.info("adopting %d tasks, %d containers", len(self._recovered), len(self._found))
 
-    def apply(self, mirror: Mirror, *, is_confirmed: bool = True) -> None:  # noqa: C901
+    def apply(self, mirror: Mirror, *, is_confirmed: bool = True) -> None:
         """Creates, updates and stops workers to match the tasks in `mirror`.
 
         `is_confirmed` is false if the assignments come from the disk, and not from a manager."""
         self._mirror = mirror
-        first, self._recovered = self._recovered, None
+        is_first, records, self._recovered = self._recovered is not None, self._recovered or {}, None
+        self._resume_recorded_tasks(mirror, records, is_confirmed=is_confirmed)
+        self._match_workers_to_assignments(mirror)
+        if is_first or mirror.epoch != self._epoch:
+            self._epoch = mirror.epoch
+            self._resend_statuses(mirror)
+        if is_first:
+            self._sweep = asyncio.create_task(
+                self._backends.loops.supervise("leftovers of tasks", self._sweep_until_clean)
+            )
+
+    def _resume_recorded_tasks(self, mirror: Mirror, records: dict[str, TaskRecord], *, is_confirmed: bool) -> None:
+        """Starts workers for the tasks of an earlier agent process, except those that must wait for a manager."""
         if is_confirmed:
             self._adopt_unconfirmed(mirror)
         else:
-            self._hold_unstarted(mirror, first or {})
-        for task_id, record in (first or {}).items():
+            self._hold_unstarted(mirror, records)
+        for task_id, record in records.items():
             if task_id not in self._unconfirmed:
                 self._start_worker(task_id, record, mirror)
+
+    def _match_workers_to_assignments(self, mirror: Mirror) -> None:
+        """Starts a worker for each new task, passes changed tasks on, and stops the tasks that are no longer assigned."""
         for task_id, task in mirror.tasks.items():
             worker = self.workers.get(task_id)
             if worker is None and self._takes_tasks and task_id not in self._unconfirmed:
@@ -91,13 +106,6 @@ class TaskSupervisor:
         for task_id, worker in self.workers.items():
             if task_id not in mirror.tasks:
                 worker.unassign()
-        if first is not None or mirror.epoch != self._epoch:
-            self._epoch = mirror.epoch
-            self._resend_statuses(mirror)
-        if first is not None:
-            self._sweep = asyncio.create_task(
-                self._backends.loops.supervise("leftovers of tasks", self._sweep_until_clean)
-            )
 
     async def accept_volume_options(self) -> None:
         """Makes each volume accept the options with which an adopted task has run, even if that task has exited."""

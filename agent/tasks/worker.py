@@ -212,10 +212,22 @@ class TaskWorker:
 
     # ---------------------------------------------------------------------------------------------------- commands
 
-    async def _execute(self, command: Command | tuple[events.Report, ...]) -> None:  # noqa: C901
+    async def _execute(self, command: Command | tuple[events.Report, ...]) -> None:
         match command:
             case tuple():
                 await self._report(command)
+            case events.ReleaseRootfs():
+                await self._release()
+                await self._others.remove_shared_volumes()
+            case events.Forget():
+                await self._others.remove_shared_volumes()
+                await self._forget()
+            case _:
+                await self._execute_in_background(command)
+
+    async def _execute_in_background(self, command: Command) -> None:
+        """Starts the job for a command that takes long. The job's result reaches the state machine as an event."""
+        match command:
             case events.Prepare():
                 self._spawn(self._prepare, failures.prepare_failed_event)
             case events.Start():
@@ -238,12 +250,6 @@ class TaskWorker:
             case events.CleanUp():
                 await cancel_and_wait(*self._jobs)
                 self._spawn(self._clean_up, lambda _: events.CleanedUp())
-            case events.ReleaseRootfs():
-                await self._release()
-                await self._others.remove_shared_volumes()
-            case events.Forget():
-                await self._others.remove_shared_volumes()
-                await self._forget()
 
     def _watch_run(self) -> None:
         """Starts the jobs that accompany one run of the container."""
