@@ -11,7 +11,8 @@ Begin with `machine`, which has the lifecycle of one task. Then read `worker`, w
 * `closed_ports` finds running tasks that do not listen on their ports.
 * `launch`: what a task adds to the engine's start sequence, with `files` (secrets) and `sidecars`.
 * `pods`: a task and its sidecars as one unit: their readiness, and how long their shared volumes last.
-* `pre_start` runs a task's steps before its start. `pre_stop` runs its hook and drains its connections before the stop signal.
+* `pre_start` runs a task's steps before its start.
+* `stop_sequence` stops a task; `pre_stop` runs its hook and drains its connections before the stop signal.
 * `one_off` holds back the start of a one-off task until its client has attached.
 * `data_reports` puts what `writes`, `snapshots`, `data` and `anonymous` find out into a task's status.
 * `data` finds out what the new version of a database does to its data.

@@ -48,10 +48,10 @@ from agent.tasks.machine import TaskMachine, is_final, is_stop
 from agent.tasks.one_off import AwaitedClient
 from agent.tasks.pods import PodReadiness, sidecar_problem
 from agent.tasks.pre_start import PREPARED, StepLaunch, Steps, step_spec, wait_for_turn
-from agent.tasks.pre_stop import drain_connections, run_pre_stop
 from agent.tasks.project_files import project_files
 from agent.tasks.records import TaskRecord, must_save_change, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
+from agent.tasks.stop_sequence import StopSequence
 from agent.volumes import guard
 
 log = logging.getLogger(__name__)
@@ -99,13 +99,10 @@ class TaskWorker:
         self._networks: dict[str, types.Network] = {}
         self._restarts = InPlaceRestarts(host, self.container)
         self._may_start = asyncio.Event()
-        self._has_short_grace = asyncio.Event()
         self._has_project_paths = asyncio.Event()
         self._stops_with_host = False
-        self._pre_stop_lock = asyncio.Lock()
-        self._grace_left: float | None = None  # known when the pre-stop hook has run
-        self._stop_index = 0  # the index at which the managers decided to stop the task
-        self._host, self._backends, self._others, self._rng = host, host.backends, others, rng
+        self._host, self._backends, self._others = host, host.backends, others
+        self._stop_sequence = StopSequence(self, host, rng)
         self._checks = TaskChecks(self, host, others, lambda: self.data.last_write)
         self.data: DataReports = DataReports(self, host, self._post, self._checks.readiness)
         self._events: asyncio.Queue[Event] = asyncio.Queue()
@@ -117,16 +114,13 @@ class TaskWorker:
     def assign(self, task: types.Task, mirror: Mirror) -> None:
         """Stores the managers' current version of the task, and posts an event if its desired state has changed."""
         desired_before = self.task.desired_state
-        if is_stop(task.desired_state) and not is_stop(desired_before):
-            self._stop_index = min(task.meta.version or mirror.index, mirror.index)
+        self._stop_sequence.handle_new_assignment(task, mirror.index)
         self.data.note_assignment(task)
         self.task, self.spec = task, mirror.spec_of(task) or self.spec
         if task.desired_state == types.TASK_STATE_RUNNING:
             self._may_start.set()
         if task.project_paths:
             self._has_project_paths.set()
-        if task.has_short_grace:
-            self._has_short_grace.set()
         attached = (attachment.network_id for attachment in task.attachments)
         self._networks |= {id_: mirror.networks[id_] for id_ in attached if id_ in mirror.networks}
         if desired_before != task.desired_state and desired_before and not self._stops_with_host:
@@ -246,7 +240,7 @@ class TaskWorker:
             case events.Drain():
                 self._spawn(self._drain, lambda _: events.Drained())
             case events.Stop():
-                self._spawn(self._stop, failures.lost_container_event)
+                self._spawn(self._stop_sequence.stop_container, failures.lost_container_event)
             case events.CleanUp():
                 await cancel_and_wait(*self._jobs)
                 self._spawn(self._clean_up, lambda _: events.CleanedUp())
@@ -255,7 +249,7 @@ class TaskWorker:
         """Starts the jobs that accompany one run of the container."""
         self._spawn(self._watch_exit, failures.lost_container_event)
         self._spawn(self._watch_partner, failures.unhealthy_event)
-        self._spawn(self._kill_after_short_grace, failures.lost_container_event)
+        self._spawn(self._stop_sequence.kill_after_short_grace, failures.lost_container_event)
         for job in (self._record_ports, self._record_project_files, *self.data.jobs()):
             self._spawn(job, failures.unhealthy_event)
 
@@ -363,7 +357,7 @@ class TaskWorker:
         self.data.note_restart()
         pid = await self._restarts.run(self.task, self.spec, self.status, exited, self._checks.started_at)
         self._checks.note_start()
-        self._grace_left = None
+        self._stop_sequence.reset_after_restart()
         self._post(events.Started(pid) if pid else events.NotRestarted())
 
     async def _watch_exit(self) -> None:
@@ -433,53 +427,12 @@ class TaskWorker:
             await run_shielded(asyncio.to_thread(self._host.records.write, self.record))
 
     async def _drain(self) -> None:
-        """Waits until all nodes have removed the task from DNS and virtual IPs, and no connection is in use."""
+        """Waits until the task's connections have finished, or for a sidecar those of its partner. Posts Drained."""
         if self.task.attachments:
-            is_announced = not is_final(self.task.status.state)  # the managers take an orphaned task for stopped
-            if not await self._host.watermark.reached(self._stop_index, is_announced=is_announced):
-                log.warning("task %s is stopped although not all nodes confirmed its withdrawal", self.task_id)
-            await self._pre_stop()  # first, because it may be what makes the clients leave
-            await drain_connections(
-                self.task_id,
-                self._host,
-                self.grace_period,
-                self._rng,
-                self._report_drain_progress,
-                may_drop=lambda: self.task.drops_connections,
-            )
+            await self._stop_sequence.wait_until_drained()
         elif (partner := self._others.worker(self.task.partner_id)) is not None and partner.should_stop:
             await partner.drained.wait()  # this sidecar may be what serves those connections
         self._post(events.Drained())
-
-    async def _report_drain_progress(self, remark: str) -> None:
-        if self.machine.phase is events.Phase.DRAINING:
-            status = deepcopy(self.status)
-            status.message = f"running; {remark}" if remark else "running"
-            status.cause = types.TASK_CAUSE_AWAITS_CONNECTIONS if remark else types.TASK_CAUSE_NONE
-            await self.note(status)
-
-    async def _pre_stop(self) -> float:
-        """Runs the hook once, also if the task stops before it has drained. Returns what is left of the grace period."""
-        async with self._pre_stop_lock:
-            if self._grace_left is None:
-                hook = self._container_spec.pre_stop
-                self._grace_left = await run_pre_stop(hook, self.container, self._backends, self.grace_period)
-            return self._grace_left
-
-    async def _stop(self) -> None:
-        """Runs the pre-stop hook, and stops the container. The clean-up after the container's exit cancels this job."""
-        left = await self._pre_stop()
-        stop = partial(self.container.stop, self.record.stop_signal, left)
-        await self.container.retry("it cannot be stopped", stop)
-
-    async def _kill_after_short_grace(self) -> None:
-        """Kills the container when a shortened grace period is over.
-
-        The managers may shorten the grace period after it has begun. The shorter period includes the time for draining
-        connections and for the pre-stop hook."""
-        await self._has_short_grace.wait()
-        await self._backends.sleep(stopping.DEFAULT_GRACE_PERIOD)
-        await self.container.retry("it cannot be stopped", partial(self.container.kill, signal.SIGKILL))
 
     async def _clean_up(self) -> None:
         """Cleans up the task's container, and posts CleanedUp.
