@@ -64,7 +64,7 @@ from agent.tasks.closed_ports import ClosedPorts
 from agent.tasks.host import TaskHost
 from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
-from agent.tasks.team_limits import TeamLimits
+from agent.tasks.team_limits import TeamLimitWatcher
 from agent.volumes.discarding import Discarder
 from agent.volumes.leases import Leases
 from agent.volumes.replication.comparison.receiver import ComparedCopies
@@ -209,7 +209,7 @@ class JoinedNode:
         self._closed_ports = ClosedPorts(
             lambda: self.assigned.mirror, self.tasks.pids, self.session.describe, self.clock
         )
-        self._team_limits = TeamLimits(
+        self._team_limits = TeamLimitWatcher(
             lambda: self.assigned.mirror, self.volumes, self.data_plane, self.session.describe
         )
         self._repair: types.NetworkRepair | None = None
@@ -355,7 +355,7 @@ class JoinedNode:
         """Resumes what an earlier agent process left."""
         await self._parts.freezer.thaw_all()
         await self.data_plane.start()
-        self.data_plane.attachments.begin(self.session.describe, self.assigned.networks.holds)
+        self.data_plane.attachments.begin(self.session.describe, self.assigned.networks.wait_for_networks)
         await self.tasks.prepare_recovery()
         await self.assigned.load()
         await self.tasks.accept_volume_options()

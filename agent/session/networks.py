@@ -145,7 +145,7 @@ class NetworkApplier:
         """Whether the networks are applied up to `index` within `timeout` seconds."""
         return await self._attempted.wait_until(lambda: self.applied_index >= index, timeout)
 
-    async def holds(self, network_ids: frozenset[str], timeout: float) -> None:
+    async def wait_for_networks(self, network_ids: frozenset[str], timeout: float) -> None:
         """Waits until the applied view contains these networks and the next one does not remove them. An older view
         can do that if the last task of a network ended just before its replacement came. Raises Unavailable after
         `timeout` seconds."""
@@ -154,7 +154,7 @@ class NetworkApplier:
             reason = f": {self.error}" if self.error is not None else ""
             raise NotOnNode(f"the network {missing} is not set up on this node{reason}")
 
-    async def confines(self, task_id: str, timeout: float) -> None:
+    async def wait_for_egress_rules(self, task_id: str, timeout: float) -> None:
         """Waits until the egress rules of the task are applied. Raises Unavailable after `timeout` seconds."""
         if not await self._attempted.wait_until(lambda: task_id in self._confined, timeout):
             reason = f": {self.error}" if self.error is not None else ""

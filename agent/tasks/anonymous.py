@@ -38,7 +38,13 @@ from agent.containers.backends import Backends
 from agent.containers.container import Container
 from agent.containers.writes import file_time
 from agent.host.file_trees import FoundFile, regular_files
-from agent.tasks.inheritance import IMAGE_FILES_LABEL, TAKEN_BACK_LABEL, TARGET_LABEL, inherited_by, keepable_volumes
+from agent.tasks.inheritance import (
+    IMAGE_FILES_LABEL,
+    TAKEN_BACK_LABEL,
+    TARGET_LABEL,
+    inherited_volumes_by_target,
+    keepable_volumes,
+)
 
 log = logging.getLogger(__name__)
 
@@ -68,112 +74,118 @@ class _TemporaryVolume:
 
     name: str
     has_image_files: bool
-    is_taken_back: bool = False  # so it has the writes of an earlier task
+    is_from_earlier_task: bool = False  # so it has the writes of an earlier task
 
 
-class AnonymousVolumes:
+class AnonymousVolumeScanner:
     """Scans the anonymous volumes of one task for written data, and renames those that must outlive the task."""
 
     def __init__(self, container: Container, backends: Backends, facts: Callable[[], TaskFacts]) -> None:
         self._container, self._backends, self._store, self._facts = container, backends, backends.volumes, facts
-        self._own: dict[str, _TemporaryVolume] = {}  # by target
-        self._known: dict[str, AnonymousVolume] = {}  # the same
-        self._settled: dict[str, AnonymousVolume.Writes.ValueType] = {}  # the same; without what may still change
+        self._temporary: dict[str, _TemporaryVolume] = {}  # by target
+        self._reported: dict[str, AnonymousVolume] = {}  # the same
+        self._certain_writes: dict[
+            str, AnonymousVolume.Writes.ValueType
+        ] = {}  # the same; without what may still change
         self._ready_time: float | None = None
         self._was_interchangeable = True  # at the last look
-        self._looking = asyncio.Lock()
-        self._has_news = asyncio.Event()
+        self._scan_lock = asyncio.Lock()
+        self._scan_requested = asyncio.Event()
 
-    def recall(self, status: types.TaskStatus) -> None:
+    def restore_from_status(self, status: types.TaskStatus) -> None:
         """Restores what an earlier agent process recorded in `status`.
 
         If that process missed when the task became ready, no write is attributed to the task's start."""
         for each in status.anonymous_volumes:
-            self._known.setdefault(each.target, deepcopy(each))
+            self._reported.setdefault(each.target, deepcopy(each))
             if each.name:
-                self._settled[each.target] = most_lasting(each.writes, self._settled.get(each.target, AT_START))
+                self._certain_writes[each.target] = most_lasting(
+                    each.writes, self._certain_writes.get(each.target, AT_START)
+                )
             if each.HasField("ready_time"):
                 self._ready_time = each.ready_time
         if status.state >= types.TASK_STATE_STARTING:
             self._ready_time = self._ready_time or 0.0
-            self._was_interchangeable = OF_REPLICAS in self._settled.values()
+            self._was_interchangeable = OF_REPLICAS in self._certain_writes.values()
 
-    def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
+    def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
         """Returns a copy of the status that lists the task's anonymous volumes."""
         status = deepcopy(status)
         del status.anonymous_volumes[:]
-        status.anonymous_volumes.extend(sorted(self._known.values(), key=lambda each: (not each.name, each.target)))
+        status.anonymous_volumes.extend(sorted(self._reported.values(), key=lambda each: (not each.name, each.target)))
         return status
 
     @property
-    def awaits_readiness(self) -> bool:
+    def needs_ready_time(self) -> bool:
         """Whether the time at which the task became ready is still unknown, and still matters for a volume."""
-        return self._ready_time is None and any(map(self._may_change, self._known))
+        return self._ready_time is None and any(map(self._needs_more_scans, self._reported))
 
-    def note_readiness(self, *, is_ready: bool) -> None:
+    def record_ready_time(self, *, is_ready: bool) -> None:
         """Records that the task has just opened a port or passed its check.
 
         If `is_ready` is false, the task did neither in time. Then no write is attributed to the task's start."""
         self._ready_time = file_time() if is_ready else 0.0
-        self.wake()
+        self.request_scan()
 
-    def wake(self) -> None:
-        """Makes `watch` scan the volumes again, because the `TaskFacts` have changed."""
-        self._has_news.set()
+    def request_scan(self) -> None:
+        """Makes `scan_repeatedly` scan the volumes again, because the `TaskFacts` have changed."""
+        self._scan_requested.set()
 
-    def note_write(self, target: str) -> bool:
-        """Makes `watch` scan the volumes again. Returns whether the caller may stop reporting writes to `target`."""
-        self.wake()
+    def request_scan_after_write(self, target: str) -> bool:
+        """Makes `scan_repeatedly` scan the volumes again. Returns whether the caller may stop reporting writes to `target`."""
+        self.request_scan()
         target = normpath(target)
-        return target in self._known and (not self._may_change(target) or self._settled.get(target) == OF_REPLICAS)
+        return target in self._reported and (
+            not self._needs_more_scans(target) or self._certain_writes.get(target) == OF_REPLICAS
+        )
 
-    async def watch(self) -> AsyncIterator[None]:
+    async def scan_repeatedly(self) -> AsyncIterator[None]:
         """Scans the volumes repeatedly, and yields after each scan. Ends when no write can change the result."""
         pause, clock = FIRST_PAUSE, self._backends.clock
         while True:
-            self._has_news.clear()
+            self._scan_requested.clear()
             began = clock.monotonic()
             try:
-                await self.look()
+                await self.scan()
             except (OSError, SwarmError) as error:  # the look after its exit tries again
                 log.warning("task %s: its anonymous volumes cannot be examined: %s", self._container.id, error)
                 return
             took = clock.monotonic() - began
             yield
-            if not any(map(self._may_change, self._known)):
+            if not any(map(self._needs_more_scans, self._reported)):
                 return
             await asyncio.sleep(min(took, FIRST_PAUSE))
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._has_news.wait(), pause)
-            pause = FIRST_PAUSE if self._has_news.is_set() else min(1.5 * pause, LONGEST_PAUSE)
+                await asyncio.wait_for(self._scan_requested.wait(), pause)
+            pause = FIRST_PAUSE if self._scan_requested.is_set() else min(1.5 * pause, LONGEST_PAUSE)
 
-    async def look(self, *, has_stopped: bool = False) -> None:
+    async def scan(self, *, has_stopped: bool = False) -> None:
         """Scans the volumes once, and renames those with data so that they outlive the task.
 
         Raises OSError, SwarmError."""
-        async with self._looking:
+        async with self._scan_lock:
             facts = self._facts()
             if facts.spec is None or not keeps_anonymous_volumes(facts.spec):
                 return
-            self._own = self._own or await self._find_temporary_volumes(facts.task.id)
-            for target, own in self._own.items():
-                self._known.setdefault(target, AnonymousVolume(target=target, has_image_files=own.has_image_files))
+            self._temporary = self._temporary or await self._find_temporary_volumes(facts.task.id)
+            for target, own in self._temporary.items():
+                self._reported.setdefault(target, AnonymousVolume(target=target, has_image_files=own.has_image_files))
                 if (has_stopped or not own.has_image_files) and await asyncio.to_thread(
-                    self._is_written, facts, target
+                    self._has_written_data, facts, target
                 ):
-                    await self._rename_to_keep(facts.task, target, own)
-            self._update_known(facts.task, has_stopped=has_stopped)
-            for each in self._known.values():
-                if self._ready_time is not None and self._may_change(each.target):
+                    await self._rename_to_outlive_task(facts.task, target, own)
+            self._record_lasting_names(facts.task, has_stopped=has_stopped)
+            for each in self._reported.values():
+                if self._ready_time is not None and self._needs_more_scans(each.target):
                     each.ready_time = self._ready_time
-                if each.name and not each.is_unused and self._may_change(each.target):
+                if each.name and not each.is_unused and self._needs_more_scans(each.target):
                     await self._classify_writes(facts, each)
             self._was_interchangeable = facts.task.is_interchangeable
 
-    def _may_change(self, target: str) -> bool:
+    def _needs_more_scans(self, target: str) -> bool:
         """Whether another scan of the running task's volume at `target` may find something new."""
-        known = self._known[target]
-        return not (known.has_image_files or known.is_unused) and self._settled.get(target) != LASTING
+        known = self._reported[target]
+        return not (known.has_image_files or known.is_unused) and self._certain_writes.get(target) != LASTING
 
     async def _find_temporary_volumes(self, task_id: str) -> dict[str, _TemporaryVolume]:
         """The anonymous volumes that would be removed with the task, by mount target.
@@ -194,18 +206,18 @@ class AnonymousVolumes:
             volumes = settings.volumes_of(task_id, view.spec.task.container, settings.image_config(view))
             for each in keepable_volumes(task_id, volumes):
                 if each.name in others and not each.read_only:
-                    had_files = await asyncio.to_thread(self._began_with_files, each.name)
+                    had_files = await asyncio.to_thread(self._began_with_image_files, each.name)
                     found[normpath(each.target)] = _TemporaryVolume(each.name, had_files)
         return found
 
-    def _began_with_files(self, name: str) -> bool:
+    def _began_with_image_files(self, name: str) -> bool:
         filled_at = self._store.created_at(name)
         files = (each.status for each in _nonempty_files(self._store.path(name)))
         return any(each.st_mtime < filled_at and each.st_ctime <= filled_at for each in files)
 
-    def _is_written(self, facts: TaskFacts, target: str) -> bool:
-        own = self._own[target]
-        if own.is_taken_back:
+    def _has_written_data(self, facts: TaskFacts, target: str) -> bool:
+        own = self._temporary[target]
+        if own.is_from_earlier_task:
             return exists(self._store.path(own.name))
         filled_at = self._store.created_at(own.name) if own.has_image_files else 0.0
         return any(_was_written_after(each, filled_at) for each in self._data_files(facts, own.name, target))
@@ -225,28 +237,28 @@ class AnonymousVolumes:
             return any(map(is_wanted, self._data_files(facts, name, target)))
 
         noted = AnonymousVolume.Writes.ValueType(int(store.labels(name).get(WRITES_LABEL, AT_START)))
-        writes = most_lasting(noted, self._settled.get(target, AT_START))
+        writes = most_lasting(noted, self._certain_writes.get(target, AT_START))
         own = OF_REPLICAS if task.is_interchangeable and self._was_interchangeable else LASTING
         if since is None:
             will_be_ready = facts.has_check or bool(task.expected.ports)
             volume.writes = writes if will_be_ready or not facts.has_started else most_lasting(writes, own)
             return
-        if since and target not in self._settled and not volume.was_filled:
+        if since and target not in self._certain_writes and not volume.was_filled:
             volume.was_filled = await asyncio.to_thread(has_file, lambda file: not _was_written_after(file, since))
         if most_lasting(writes, own) != writes and await asyncio.to_thread(
             has_file, lambda file: _was_written_after(file, since)
         ):
             writes = own
-        volume.writes = self._settled[target] = writes
+        volume.writes = self._certain_writes[target] = writes
         if writes != noted:
             with suppress(OSError):  # a full disk must not keep the status from saying it
                 await store.change_on_disk(store.add_labels, name, {WRITES_LABEL: str(writes)})
 
-    async def _rename_to_keep(self, task: types.Task, target: str, own: _TemporaryVolume) -> None:
+    async def _rename_to_outlive_task(self, task: types.Task, target: str, own: _TemporaryVolume) -> None:
         store = self._store
         if own.has_image_files:
             # Not the current time: a host that returns late would replace what later tasks have written elsewhere.
-            at = await asyncio.to_thread(_last_change, store.path(own.name))
+            at = await asyncio.to_thread(_last_change_time, store.path(own.name))
             while exists(store.path(name := set_aside_name(task, target, at))):
                 at += 1
         else:
@@ -255,7 +267,7 @@ class AnonymousVolumes:
         async with store.locked([own.name, name]):
             await store.change_on_disk(store.rename, own.name, name)
         if own.has_image_files:
-            self._known[target].set_aside_name = name
+            self._reported[target].set_aside_name = name
         else:
             await store.provide(task.id, types.VolumeSpec(name=name), None, is_new=False)
 
@@ -264,17 +276,19 @@ class AnonymousVolumes:
         names = (path.name for path in self._backends.directories.volumes.glob("*.anonymous-*"))
         return [self._store.labels(name).get(TARGET_LABEL, "") for name in names if belongs_to(task, name)]
 
-    def _update_known(self, task: types.Task, *, has_stopped: bool) -> None:
-        store, known, inherited = self._store, self._known, inherited_by(task)
+    def _record_lasting_names(self, task: types.Task, *, has_stopped: bool) -> None:
+        store, known, inherited = self._store, self._reported, inherited_volumes_by_target(task)
 
         def name(target: str, name: str, *, is_unused: bool = False) -> None:
             volume = known.setdefault(target, AnonymousVolume(target=target))
             if volume.name == name:
                 return
             volume.name, volume.is_unused, volume.writes = name, is_unused, AT_START
-            if (earlier := inherited.get(target)) is not None and (name == earlier.name or target not in self._own):
+            if (earlier := inherited.get(target)) is not None and (
+                name == earlier.name or target not in self._temporary
+            ):
                 volume.writes, volume.was_filled = earlier.writes, earlier.was_filled
-                self._settled[target] = earlier.writes
+                self._certain_writes[target] = earlier.writes
 
         for target, each in inherited.items():
             is_new = target not in known or (known[target].has_image_files and not known[target].name)
@@ -296,7 +310,7 @@ def _was_written_after(file: FoundFile, moment: float) -> bool:
     return file.status.st_ctime > moment and max(file.status.st_mtime, file.directory.st_mtime) > moment
 
 
-def _last_change(root: Path) -> float:
+def _last_change_time(root: Path) -> float:
     return max((each.status.st_ctime for each in _nonempty_files(root)), default=0.0)
 
 

@@ -17,7 +17,7 @@ from agent.tasks.closed_ports import ExpectedPorts
 from agent.tasks.host import ServiceKey, TaskHost
 from agent.tasks.pods import PodReadiness
 from agent.tasks.ports import AwaitedPorts
-from agent.tasks.readiness import Readiness, is_start_timeout_over
+from agent.tasks.readiness import ReadinessWatcher, is_start_timeout_over
 from agent.tasks.route_checks import RouteChecks
 
 
@@ -39,7 +39,7 @@ class CheckedTask(Protocol):
 class TaskNetwork(Protocol):
     """The ports and addresses that `TaskChecks` looks up in the node's assignments."""
 
-    def ports_of(self, task: types.Task) -> ExpectedPorts: ...
+    def expected_ports_of(self, task: types.Task) -> ExpectedPorts: ...
 
     def old_address(self, task: types.Task, revision_id: str) -> str: ...
 
@@ -57,7 +57,7 @@ class TaskChecks:
         self.routes = RouteChecks(host.ask_route, lambda revision_id: network.old_address(worker.task, revision_id))
         self.started_at = self._clock.monotonic()
 
-    def note_start(self) -> None:
+    def record_start_time(self) -> None:
         self.started_at = self._clock.monotonic()
 
     def seconds_since_start(self) -> int:
@@ -78,7 +78,11 @@ class TaskChecks:
             before, result = monitor.state, await monitor.next_probe()
             if monitor.failures:
                 self._host.counters.failed_probes[worker.service] += 1
-                if worker.task.upgrade.listens and self._is_converting() and not await self.readiness().has_open_port():
+                if (
+                    worker.task.upgrade.listens
+                    and self._may_be_converting_data()
+                    and not await self.new_readiness_watcher().has_open_port()
+                ):
                     monitor = worker.container.health_monitor(check, known_healthy=False)
                     continue  # failures count once it listens
             if monitor.state == types.HEALTH_STATE_UNHEALTHY:
@@ -86,7 +90,7 @@ class TaskChecks:
                 return
             if monitor.state != before:
                 post(events.BecameHealthy())
-                await self._wait_for_delay(self._spec.task.container.health)
+                await self._wait_for_initial_delay(self._spec.task.container.health)
 
     async def watch_readiness(self, *, was_running: bool) -> None:
         worker, container = self._worker, self._spec.task.container
@@ -94,16 +98,16 @@ class TaskChecks:
         if not was_running:
             await worker.pod.wait_for_sidecars()
         if not was_running and (delay := seconds_of(container.readiness.delay)):
-            worker.pod.post(events.NotReady(f"its readiness check begins {delay:g} s after the start"))
-            await self._wait_for_delay(container.readiness)
+            worker.pod.post_own_event(events.NotReady(f"its readiness check begins {delay:g} s after the start"))
+            await self._wait_for_initial_delay(container.readiness)
         monitor = worker.container.health_monitor(check, known_healthy=False) if check else None
         if not was_running:
-            await self.readiness().watch(monitor)
+            await self.new_readiness_watcher().watch(monitor)
         else:  # the managers may have missed the last status
             was_opening = types.TASK_CAUSE_OPENING_PORTS in (worker.status.cause, worker.task.status.cause)
-            await self.readiness().resume(monitor, was_opening=was_opening)
+            await self.new_readiness_watcher().resume(monitor, was_opening=was_opening)
 
-    def readiness(self) -> Readiness:
+    def new_readiness_watcher(self) -> ReadinessWatcher:
         worker = self._worker
 
         async def read() -> list[types.Listener] | None:
@@ -113,16 +117,16 @@ class TaskChecks:
             state = await self._backends.runtime.state(worker.container.id)
             return await self._host.listeners(state.pid) if state is not None and state.pid else None
 
-        return Readiness(
+        return ReadinessWatcher(
             self._backends,
             partial(worker.container.retry, "its ports cannot be read", read),
             self._awaited_ports,
             self._first_deployment_ports,
-            self._route_problem,
-            worker.pod.post,
+            self._find_failing_route,
+            worker.pod.post_own_event,
             self._start_timeout,
             worker.task.expected.has_deadline,
-            self._may_convert_without_timeout,
+            self._is_database_without_timeout,
             self._last_write,
         )
 
@@ -140,28 +144,28 @@ class TaskChecks:
         return self._worker.status.state < types.TASK_STATE_RUNNING
 
     @property
-    def _may_convert_without_timeout(self) -> bool:
+    def _is_database_without_timeout(self) -> bool:
         is_set = self._spec.task.container.HasField("start_timeout")
         return self._is_starting and has_no_start_timeout(self._worker.task) and not is_set
 
-    def _is_converting(self) -> bool:
+    def _may_be_converting_data(self) -> bool:
         """Whether a new version may still be converting its data files, so that its health check cannot pass yet."""
         now, written_at = self._clock.monotonic(), self._last_write()
         has_time = not is_start_timeout_over(self._start_timeout, now - self.started_at, now - written_at)
-        return self._may_convert_without_timeout or (self._is_starting and written_at > -inf and has_time)
+        return self._is_database_without_timeout or (self._is_starting and written_at > -inf and has_time)
 
-    async def _wait_for_delay(self, check: types.HealthConfig) -> None:
+    async def _wait_for_initial_delay(self, check: types.HealthConfig) -> None:
         if (left := self.started_at + seconds_of(check.delay) - self._clock.monotonic()) > 0:
             await self._backends.sleep(left)
 
     def _awaited_ports(self) -> AwaitedPorts:
-        return AwaitedPorts.of(self._worker.task, self._spec, self._network.ports_of(self._worker.task))
+        return AwaitedPorts.of(self._worker.task, self._spec, self._network.expected_ports_of(self._worker.task))
 
     def _first_deployment_ports(self) -> AwaitedPorts:
         return AwaitedPorts.for_first_deployment(
-            self._worker.task, self._spec, self._network.ports_of(self._worker.task)
+            self._worker.task, self._spec, self._network.expected_ports_of(self._worker.task)
         )
 
-    async def _route_problem(self) -> str:
+    async def _find_failing_route(self) -> str:
         awaited, checks = self._awaited_ports(), self._worker.task.expected.route_checks
-        return await self.routes.problem(checks, awaited.address) if awaited.is_routed else ""
+        return await self.routes.find_failing_route(checks, awaited.address) if awaited.is_routed else ""

@@ -39,7 +39,7 @@ class ExpectedPorts:
         is_routable = all(accepts(listeners, port, self.address) for port in self.routed)
         return is_routable and not closed_targets(listeners, self.published)
 
-    def most_relevant(self, listeners: Sequence[types.Listener]) -> list[types.Listener]:
+    def most_relevant_listeners(self, listeners: Sequence[types.Listener]) -> list[types.Listener]:
         ranked = sorted(listeners, key=lambda each: (each.port not in self.routed, each.port not in self.published))
         return ranked[:MAX_LISTENERS]
 
@@ -49,7 +49,7 @@ def may_forward_ports(spec: types.ServiceSpec) -> bool:
     return spec.task.container.privileged or any(name in _MAY_FORWARD for name in added)
 
 
-def ports_of(task: types.Task, mirror: Mirror) -> ExpectedPorts:
+def expected_ports_of(task: types.Task, mirror: Mirror) -> ExpectedPorts:
     networks = (mirror.networks.get(each.network_id) for each in task.attachments)
     ingress_id = next((network.id for network in networks if network is not None and network.spec.ingress), "")
     service = mirror.services.get(f"{ingress_id}/{task.service_id}") or ServiceEndpoint()
@@ -57,12 +57,12 @@ def ports_of(task: types.Task, mirror: Mirror) -> ExpectedPorts:
     return ExpectedPorts(address_on(task, ingress_id), frozenset(service.route_ports), frozenset(published))
 
 
-def expected_ports(mirror: Mirror) -> Iterator[tuple[str, ExpectedPorts]]:
+def tasks_with_expected_ports(mirror: Mirror) -> Iterator[tuple[str, ExpectedPorts]]:
     """Yields the id and the expected ports of each task that should listen."""
     for task in mirror.tasks.values():
         spec = mirror.spec_of(task)
         if spec is not None and task.desired_state == types.TASK_STATE_RUNNING and not may_forward_ports(spec):
-            ports = ports_of(task, mirror)
+            ports = expected_ports_of(task, mirror)
             if ports.routed or ports.published:
                 yield task.id, ports
 
@@ -107,14 +107,14 @@ class ClosedPorts:
     def _expected_ports(self) -> Sequence[tuple[str, ExpectedPorts]]:
         mirror = self.mirror()
         if self._version != (version := (mirror, mirror.epoch, mirror.index, mirror.revision)):
-            self._version, self._expected = version, list(expected_ports(mirror))
+            self._version, self._expected = version, list(tasks_with_expected_ports(mirror))
         return self._expected
 
     def _find_closed_tasks(
         self, expected: Mapping[str, ExpectedPorts], pids: Mapping[str, int]
     ) -> dict[str, list[types.Listener]]:
         return {
-            task_id: ports.most_relevant(listeners)
+            task_id: ports.most_relevant_listeners(listeners)
             for task_id, ports in expected.items()
             if (listeners := self.read(pids[task_id])) is not None and not ports.are_open(listeners)
         }

@@ -36,46 +36,50 @@ from agent.containers.container import Container
 from agent.containers.launch import Launch
 from agent.containers.traffic import count_traffic, has_sent_data
 from agent.tasks.events import Report
-from agent.tasks.inheritance import inherited_volumes
+from agent.tasks.inheritance import inherited_volume_names
 from agent.volumes import guard
 lazy from agent.volumes.additions import Inventory, take_inventory
 
 log = logging.getLogger(__name__)
 
-EARLY = 60.0  # seconds; the exit of a task that ran longer is reported without a look at its files
+MAX_AGE_FOR_COMPARISON = 60.0  # seconds; the exit of a task that ran longer is reported without a look at its files
 ADDITIONS_WATCH = 600.0  # seconds in which a running task can show that it has only added files
 MIN_PAUSE = 2.0  # seconds between two looks at that
 type _Place = tuple[Path, str]  # a path of the host, and the target by which its files are judged
 
 
-class DataUpgrade:
+class DataChangeTracker:
     """Snapshots the data of one task before a new version starts, and later finds out whether that version changed
     it."""
 
     def __init__(self, task: types.Task, container: Container, backends: Backends) -> None:
         self._task, self._container, self._backends, self._store = task, container, backends, backends.volumes
         self._outcome = types.DATA_OUTCOME_CHANGED
-        self._may_have_run = self._has_begun = self._has_concluded = False
-        self._before: dict[Path, str] = {}  # fingerprints; empty if there is nothing to compare
+        self._may_have_run = self._has_begun = self._has_compared = False
+        self._fingerprints_before: dict[Path, str] = {}  # fingerprints; empty if there is nothing to compare
         self._snapshots: dict[str, str] = {}  # by volume
         self._namespace: Path | None = None  # set if all clients must come through it
-        self._earlier: dict[_Place, Inventory] | None = None  # set while it may only have added files
+        self._files_before: dict[_Place, Inventory] | None = None  # set while it may only have added files
         self._has_only_added = False
         self._snapshot_problem = ""
 
-    def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
+    def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
         status = deepcopy(status)
         status.has_only_added = self._has_only_added
         status.snapshot_problem = self._snapshot_problem or status.snapshot_problem
         return status
 
-    def resume(self, spec: types.ServiceSpec | None, recorded: types.TaskStatus) -> None:
+    def resume_after_agent_restart(self, spec: types.ServiceSpec | None, recorded: types.TaskStatus) -> None:
         """Finds out whether an earlier agent process may have started the task.
 
         A power cut may have left an older record. But no database starts before all snapshots are on the disk."""
         templates = () if spec is None else written_volumes(spec)
-        names = self._volumes(in_slot(each, self._task.service_name, self._task.slot) for each in templates)
-        lacks_snapshot = any(not exists(self._store.path(each)) for each in self._wanted_snapshots(names).values())
+        names = self._volumes_with_earlier_data(
+            in_slot(each, self._task.service_name, self._task.slot) for each in templates
+        )
+        lacks_snapshot = any(
+            not exists(self._store.path(each)) for each in self._snapshot_names_by_volume(names).values()
+        )
         is_unstarted = lacks_snapshot and recorded.state < types.TASK_STATE_STARTING and not self._is_undeclared
         self._may_have_run = self._task.desired_state != types.TASK_STATE_READY and not is_unstarted
 
@@ -83,14 +87,14 @@ class DataUpgrade:
     def _is_undeclared(self) -> bool:
         return self._task.upgrade.is_undeclared
 
-    def _volumes(self, written: Iterable[str]) -> list[str]:
+    def _volumes_with_earlier_data(self, written: Iterable[str]) -> list[str]:
         """The volumes in which earlier tasks may have left data.
 
         These are the named volumes in `written`, and the anonymous volumes that the task inherits."""
         named = (name for name in written if not name.startswith("anonymous."))
-        return sorted({*named, *inherited_volumes(self._task, self._store)})
+        return sorted({*named, *inherited_volume_names(self._task, self._store)})
 
-    def _wanted_snapshots(self, names: Iterable[str]) -> dict[str, str]:
+    def _snapshot_names_by_volume(self, names: Iterable[str]) -> dict[str, str]:
         """The names of the snapshots that the task needs, by volume."""
         upgrade, store = self._task.upgrade, self._store
         if not upgrade.takes_snapshot:
@@ -99,22 +103,24 @@ class DataUpgrade:
         local = (name for name in named if store.is_directory(name) and exists(store.path(name)))
         return {name: superseded_volume(name, upgrade.snapshot_at.seconds) for name in local}
 
-    async def begin(self, main: Launch, first: Launch, wait_for_turn: Callable[[], Awaitable[None]]) -> None:
+    async def record_data_before_start(
+        self, main: Launch, first: Launch, wait_for_old_task: Callable[[], Awaitable[None]]
+    ) -> None:
         """Takes the snapshots and fingerprints of the task's data before it starts.
 
         Call this when `first`, a step or `main`, has been created. Raises SwarmError.
 
-        The old task serves until `wait_for_turn` is called."""
+        The old task serves until `wait_for_old_task` is called."""
         if self._has_begun:
             return
-        names = self._volumes(written_volumes(types.ServiceSpec(task=main.spec)))
-        if wanted := self._wanted_snapshots(names):
+        names = self._volumes_with_earlier_data(written_volumes(types.ServiceSpec(task=main.spec)))
+        if wanted := self._snapshot_names_by_volume(names):
             missing = {name: kept for name, kept in wanted.items() if not exists(self._store.path(kept))}
             # No database starts before all snapshots are on the disk.
             self._may_have_run = not missing or (self._may_have_run and self._is_undeclared)
             if not self._may_have_run:
-                await self._take_snapshots(missing, wait_for_turn)
-        await wait_for_turn()
+                await self._take_snapshots(missing, wait_for_old_task)
+        await wait_for_old_task()
         binds = [
             each for each in main.spec.container.mounts if each.type == types.MOUNT_TYPE_BIND and not each.read_only
         ]
@@ -124,10 +130,10 @@ class DataUpgrade:
             self._namespace = first.paths.network_namespace  # otherwise clients may come through a Unix socket
         if not self._may_have_run:
             with suppress(OSError, SwarmError):  # then the files are reported as changed
-                await self._record_files(names, main.spec.container)
+                await self._record_fingerprints(names, main.spec.container)
         self._may_have_run = self._has_begun = True
 
-    async def _record_files(self, names: Iterable[str], container: types.ContainerSpec) -> None:
+    async def _record_fingerprints(self, names: Iterable[str], container: types.ContainerSpec) -> None:
         """Records fingerprints of the data files before the task starts. Raises OSError, SwarmError."""
         binds = data_directories(container, is_database=not self._is_undeclared)
         # Unless it is a cache, a volume holds data wherever it is mounted.
@@ -136,13 +142,15 @@ class DataUpgrade:
         places |= {Path(each.source): each.target for each in binds}
         known: dict[Path, str] = {}
         if self._is_undeclared:
-            known, self._earlier = await _scan_files(places.items())
+            known, self._files_before = await _scan_files(places.items())
         new = map(self._store.path, self._store.anonymous_volumes_of(self._task.id))
-        self._before = await _fingerprints(places or new, known)
+        self._fingerprints_before = await _fingerprints(places or new, known)
         if self._namespace is not None:
             await count_traffic(self._namespace)
 
-    async def _take_snapshots(self, snapshots: dict[str, str], wait_for_turn: Callable[[], Awaitable[None]]) -> None:
+    async def _take_snapshots(
+        self, snapshots: dict[str, str], wait_for_old_task: Callable[[], Awaitable[None]]
+    ) -> None:
         from agent.volumes.upgrades import take_snapshots
 
         store, freezer, own = self._store, self._backends.freezer, self._task.id
@@ -153,7 +161,7 @@ class DataUpgrade:
 
         @asynccontextmanager
         async def quiesce() -> AsyncIterator[None]:
-            await wait_for_turn()
+            await wait_for_old_task()
             if not others():
                 store.sole_users.update(dict.fromkeys(names, own))
             async with freezer.frozen(others) if freezer and others() else nullcontext():
@@ -174,78 +182,85 @@ class DataUpgrade:
         else:
             self._snapshots = snapshots
 
-    async def look_for_additions(self) -> None:
+    async def check_only_added_files(self) -> None:
         """Checks whether the task has only added files so far. After any other change, the answer stays no."""
-        earlier, has_only_added = self._earlier, False
+        earlier, has_only_added = self._files_before, False
         if earlier is not None:
             with suppress(OSError, SwarmError):
                 has_only_added = all([(await take_inventory(*place)).only_adds_to(earlier[place]) for place in earlier])
-        self._note_additions(has_only_added=has_only_added)
+        self._record_only_added(has_only_added=has_only_added)
 
-    def _note_additions(self, *, has_only_added: bool) -> None:
+    def _record_only_added(self, *, has_only_added: bool) -> None:
         if not has_only_added:
-            self._earlier = None
-        self._has_only_added = self._earlier is not None
+            self._files_before = None
+        self._has_only_added = self._files_before is not None
 
-    async def watch_additions(self) -> None:
+    async def watch_only_added_files(self) -> None:
         """Checks repeatedly that the running task has only added files.
 
         Returns when the task has made another change, or after ADDITIONS_WATCH seconds. The status then no longer says
         that it has only added files."""
         clock = self._backends.clock
         began, took = clock.monotonic(), 0.0
-        while self._earlier is not None and (age := clock.monotonic() - began) < ADDITIONS_WATCH:
+        while self._files_before is not None and (age := clock.monotonic() - began) < ADDITIONS_WATCH:
             await asyncio.sleep(max(MIN_PAUSE, age / 20, 10 * took))
             looked_at = clock.monotonic()
-            await self.look_for_additions()
+            await self.check_only_added_files()
             took = clock.monotonic() - looked_at
-        self._earlier, self._has_only_added = None, False
+        self._files_before, self._has_only_added = None, False
 
     def will_compare_files(self, status: types.TaskStatus) -> bool:
-        """Whether `conclude` will compare the files, which may take long.
+        """Whether `compare_and_restore_data` will compare the files, which may take long.
 
         If the task has exited, `status` must be its final status."""
         has_exited = status.state in (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED)
-        is_early = has_exited and seconds_of(status.at) <= seconds_of(status.running_since) + EARLY
-        has_evidence = bool(self._before) or self._earlier is not None
+        is_early = has_exited and seconds_of(status.at) <= seconds_of(status.running_since) + MAX_AGE_FOR_COMPARISON
+        has_evidence = bool(self._fingerprints_before) or self._files_before is not None
         return has_evidence and (is_early or not status.HasField("running_since"))
 
-    async def conclude(self, status: types.TaskStatus) -> types.DataOutcome.ValueType:
+    async def compare_and_restore_data(self, status: types.TaskStatus) -> types.DataOutcome.ValueType:
         """Finds out whether the task changed its data, and restores the snapshots if it may.
 
         Call this when the task ends, while it still has its network. Further calls only repeat the result."""
         if not self._may_have_run:
             return types.DATA_OUTCOME_UNSPECIFIED
-        if self._has_concluded:
+        if self._has_compared:
             return self._outcome
-        self._has_concluded = True
+        self._has_compared = True
         if not self.will_compare_files(status):
-            self._earlier, self._has_only_added = None, False
+            self._files_before, self._has_only_added = None, False
             return self._outcome
-        before, self._before, self._has_only_added = self._before, {}, False
+        before, self._fingerprints_before, self._has_only_added = self._fingerprints_before, {}, False
         from agent.volumes.upgrades import restore
 
         try:
             await self._backends.runtime.delete(self._task.id)  # a step may still run
-            earlier = self._earlier or {}
+            earlier = self._files_before or {}
             known, inventories = await _scan_files(earlier)
-            self._note_additions(has_only_added=all(inventories[each].only_adds_to(earlier[each]) for each in earlier))
+            self._record_only_added(
+                has_only_added=all(inventories[each].only_adds_to(earlier[each]) for each in earlier)
+            )
             after = await _fingerprints(before, known)
             changed = {path for path in before if after[path] != before[path]}
             is_covered = changed <= set(map(self._store.path, self._snapshots))
             if before and not changed:
                 self._outcome = types.DATA_OUTCOME_UNCHANGED
-            elif changed and is_covered and status.state != types.TASK_STATE_COMPLETE and await self._may_restore():
+            elif (
+                changed
+                and is_covered
+                and status.state != types.TASK_STATE_COMPLETE
+                and await self._may_restore_snapshots()
+            ):
                 await restore(self._store, self._snapshots, self._is_only_volume_user, self._backends.clock)
                 self._outcome = types.DATA_OUTCOME_RESTORED
                 # Otherwise a failover would start the old version on a copy of the converted files.
                 await asyncio.gather(*map(self._store.swarm.catch_up, self._snapshots))
         except (OSError, SwarmError) as error:
             log.warning("task %s: its data stays as it left it: %s", self._task.id, error)
-        self._earlier = None
+        self._files_before = None
         return self._outcome
 
-    async def _may_restore(self) -> bool:
+    async def _may_restore_snapshots(self) -> bool:
         if not self._task.upgrade.restores or self._namespace is None or not self._is_only_volume_user():
             return False
         if guard.has_expired(self._backends.directories.run, self._task.id):

@@ -14,20 +14,20 @@ from swarm.specs.storage.roles import has_no_start_timeout, runs_database
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.container import Container
-from agent.tasks.anonymous import AnonymousVolumes, TaskFacts
-from agent.tasks.data import DataUpgrade, report_while_checking_files
+from agent.tasks.anonymous import AnonymousVolumeScanner, TaskFacts
+from agent.tasks.data import DataChangeTracker, report_while_checking_files
 from agent.tasks.events import Event
 from agent.tasks.host import TaskHost
 from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import is_final
-from agent.tasks.readiness import Readiness
+from agent.tasks.readiness import ReadinessWatcher
 from agent.tasks.records import TaskRecord, next_status
-from agent.tasks.snapshots import ReleaseSnapshots, Turn
-from agent.tasks.writes import TaskWrites
+from agent.tasks.snapshots import ReleaseVolumeSnapshots, WaitForOldTask
+from agent.tasks.writes import TaskWriteWatcher
 
 
 class ReportedTask(Protocol):
-    """The parts of a task's worker that `DataReports` uses."""
+    """The parts of a task's worker that `TaskDataReporter` uses."""
 
     task: types.Task
     spec: types.ServiceSpec | None
@@ -37,22 +37,26 @@ class ReportedTask(Protocol):
     @property
     def status(self) -> types.TaskStatus: ...
 
-    async def note(self, status: types.TaskStatus, *, urgent: bool = False) -> None: ...
+    async def update_status(self, status: types.TaskStatus, *, urgent: bool = False) -> None: ...
 
     async def until_running(self) -> None: ...
 
 
-class DataReports:
+class TaskDataReporter:
     """Adds to one task's status what the task has written, and which snapshots and anonymous volumes it has."""
 
     def __init__(
-        self, worker: ReportedTask, host: TaskHost, post: Callable[[Event], None], readiness: Callable[[], Readiness]
+        self,
+        worker: ReportedTask,
+        host: TaskHost,
+        post: Callable[[Event], None],
+        readiness: Callable[[], ReadinessWatcher],
     ) -> None:
         self._worker, self._host, self._post, self._readiness = worker, host, post, readiness
-        self._upgrade: DataUpgrade | None = None
-        self._anonymous = AnonymousVolumes(worker.container, host.backends, self._facts)
-        self._writes = TaskWrites(worker.container, host.backends, self._anonymous, self._facts)
-        self._snapshots = ReleaseSnapshots(host.backends)
+        self._upgrade: DataChangeTracker | None = None
+        self._anonymous = AnonymousVolumeScanner(worker.container, host.backends, self._current_facts)
+        self._writes = TaskWriteWatcher(worker.container, host.backends, self._anonymous, self._current_facts)
+        self._snapshots = ReleaseVolumeSnapshots(host.backends)
 
     @property
     def has_upgrade(self) -> bool:
@@ -64,31 +68,31 @@ class DataReports:
         """When the starting task last wrote data, by the monotonic clock."""
         return self._writes.last_write
 
-    def begin(self) -> None:
+    def restore_from_record(self) -> None:
         """Restores what an earlier agent process recorded about the data. Call this before the worker's first event."""
         worker = self._worker
         for status in (worker.status, worker.task.status):  # a power cut may have left an older record
-            self._writes.recall(status)
-            self._anonymous.recall(status)
+            self._writes.restore_from_status(status)
+            self._anonymous.restore_from_status(status)
         if worker.task.HasField("upgrade") and not is_final(worker.status.state):
-            self._upgrade = DataUpgrade(worker.task, worker.container, self._host.backends)
+            self._upgrade = DataChangeTracker(worker.task, worker.container, self._host.backends)
             if worker.status.state:
-                self._upgrade.resume(worker.spec, worker.status)
+                self._upgrade.resume_after_agent_restart(worker.spec, worker.status)
 
-    def note_assignment(self, task: types.Task) -> None:
+    def handle_new_assignment(self, task: types.Task) -> None:
         """Rescans the anonymous volumes if `is_interchangeable` changes. Call this before the worker stores `task`."""
         if task.is_interchangeable != self._worker.task.is_interchangeable:
-            self._anonymous.wake()
+            self._anonymous.request_scan()
 
-    def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
+    def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
         """Returns a copy of the status with all current facts about the task's data."""
-        status = self._snapshots.added_to(self._anonymous.added_to(self._writes.added_to(status)))
-        return status if self._upgrade is None else self._upgrade.added_to(status)
+        status = self._snapshots.add_to_status(self._anonymous.add_to_status(self._writes.add_to_status(status)))
+        return status if self._upgrade is None else self._upgrade.add_to_status(status)
 
     def close(self) -> None:
         self._writes.close()
 
-    def _facts(self) -> TaskFacts:
+    def _current_facts(self) -> TaskFacts:
         task, spec, status = self._worker.task, self._worker.spec, self._worker.status
         ports = (*status.open_ports, *status.exposed_ports, *task.status.open_ports, *task.expected.ports)
         readiness = (spec or types.ServiceSpec()).task.container.readiness
@@ -103,116 +107,122 @@ class DataReports:
 
     async def watch_writes(self, launch: TaskLaunch) -> None:
         """Starts to watch for writes. Call this between the creation and the start of a step or the container."""
-        await self._writes.begin(launch)
+        await self._writes.start_watching(launch)
 
-    async def take_snapshots(self, main: TaskLaunch, first: TaskLaunch, wait_for_turn: Turn) -> None:
+    async def take_snapshots(self, main: TaskLaunch, first: TaskLaunch, wait_for_old_task: WaitForOldTask) -> None:
         """Takes the snapshots and fingerprints that the managers ask for, and waits until the old task has stopped.
 
         `first` is the container that runs next: a `pre_start` step, or `main`. Call this when it has been created.
         Raises SwarmError."""
-        await self._snapshots.take(self._worker.task, main.spec, wait_for_turn)
-        await (self._upgrade.begin(main, first, wait_for_turn) if self._upgrade else wait_for_turn())
+        await self._snapshots.take_snapshots(self._worker.task, main.spec, wait_for_old_task)
+        await (
+            self._upgrade.record_data_before_start(main, first, wait_for_old_task)
+            if self._upgrade
+            else wait_for_old_task()
+        )
 
     async def find_anonymous_volumes(self, launch: TaskLaunch) -> None:
         """Finds the task's anonymous volumes, because the managers must know them before the task runs."""
         if launch.anonymous.labels or self._worker.task.inherited:
-            await self._anonymous.look()
+            await self._anonymous.scan()
 
     # ----------------------------------------------------------------------------------------- while the task runs
 
-    def jobs(self) -> tuple[Callable[[], Awaitable[None]], ...]:
+    def background_jobs(self) -> tuple[Callable[[], Awaitable[None]], ...]:
         """The jobs that keep the status current during one run of the container."""
         return (
-            self._record_writes,
-            self._record_additions,
-            self._watch_start,
+            self._report_writes,
+            self._watch_only_added_files,
+            self._track_last_write_until_ready,
             self._watch_anonymous_volumes,
-            self._note_readiness,
+            self._record_ready_time,
         )
 
-    async def look_for_additions(self) -> None:
+    async def check_only_added_files(self) -> None:
         """Checks whether a new version has only added files.
 
         Call this before the task is reported as running, because the managers may decide on a rollback at once."""
         if self._upgrade is not None:
-            await self._upgrade.look_for_additions()
+            await self._upgrade.check_only_added_files()
 
-    def note_ports(self) -> None:
+    def review_writes(self) -> None:
         """Re-evaluates the task's writes. Call this when its open ports change: they may show that it is a database."""
-        self._writes.review()
+        self._writes.review_writes()
 
-    def note_restart(self) -> None:
+    def prepare_for_restart(self) -> None:
         """Prepares a new watch for writes. Call this when the container has exited, and will start again."""
-        self._writes.restart()
+        self._writes.prepare_for_restart()
 
-    async def _record_writes(self) -> None:
+    async def _report_writes(self) -> None:
         worker = self._worker
         await self._resume_writes()
-        await self._writes.report(lambda: worker.note(self._writes.added_to(worker.status), urgent=True))
+        await self._writes.report_changes(
+            lambda: worker.update_status(self._writes.add_to_status(worker.status), urgent=True)
+        )
 
     async def _resume_writes(self) -> None:
         if (spec := self._worker.spec) is not None:
-            await self._writes.resume(lambda: self._new_launch(spec))
+            await self._writes.resume_watching(lambda: self._new_launch(spec))
 
-    async def _record_additions(self) -> None:
+    async def _watch_only_added_files(self) -> None:
         if self._upgrade is None:
             return
         worker = self._worker
         await worker.until_running()
-        await self._upgrade.watch_additions()
+        await self._upgrade.watch_only_added_files()
         if worker.status.has_only_added:
-            await worker.note(self._upgrade.added_to(worker.status), urgent=True)
+            await worker.update_status(self._upgrade.add_to_status(worker.status), urgent=True)
 
-    async def _watch_start(self) -> None:
+    async def _track_last_write_until_ready(self) -> None:
         worker = self._worker
         is_timed = worker.task.expected.has_deadline or self.has_upgrade
         if worker.spec is not None and is_timed and not has_no_start_timeout(worker.task):
-            await self._writes.watch_start(self._new_launch(worker.spec), worker.until_running)
+            await self._writes.track_last_write_until_ready(self._new_launch(worker.spec), worker.until_running)
 
     async def _watch_anonymous_volumes(self) -> None:
         worker = self._worker
-        async for _ in self._anonymous.watch():
-            if (status := self._anonymous.added_to(worker.status)) != worker.status:
-                await worker.note(status, urgent=True)
+        async for _ in self._anonymous.scan_repeatedly():
+            if (status := self._anonymous.add_to_status(worker.status)) != worker.status:
+                await worker.update_status(status, urgent=True)
 
-    async def _note_readiness(self) -> None:
+    async def _record_ready_time(self) -> None:
         """Tells the anonymous volumes when the task first opens a port or passes its check."""
 
         def has_passed_check() -> bool:
             status = self._worker.status
             is_running = status.state == types.TASK_STATE_RUNNING
-            return status.health == types.HEALTH_STATE_HEALTHY or (is_running and self._facts().has_check)
+            return status.health == types.HEALTH_STATE_HEALTHY or (is_running and self._current_facts().has_check)
 
-        if self._anonymous.awaits_readiness:
+        if self._anonymous.needs_ready_time:
             is_ready = await self._readiness().wait_for_port_or_check(has_passed_check)
             if is_ready is not None:
-                self._anonymous.note_readiness(is_ready=is_ready)
+                self._anonymous.record_ready_time(is_ready=is_ready)
 
     # ----------------------------------------------------------------------------------------------- after its end
 
-    async def settle(self, final: types.TaskStatus) -> None:
+    async def check_data_at_exit(self, final: types.TaskStatus) -> None:
         """Checks the data a last time, and sets `final.data`. Call this before `final` becomes the worker's status."""
         worker = self._worker
         if self._upgrade is not None:
             if self._upgrade.will_compare_files(final):  # meanwhile it must not outlive its monitor period
                 now = self._host.backends.clock.wall()
-                await worker.note(
+                await worker.update_status(
                     next_status(worker.status, report_while_checking_files(worker.status), now, worker.container.id)
                 )
-            final.data = await self._upgrade.conclude(final)
+            final.data = await self._upgrade.compare_and_restore_data(final)
         if worker.status.state >= types.TASK_STATE_STARTING and not is_final(worker.status.state):
             await self._resume_writes()
-        await self._writes.settle()
+        await self._writes.check_writes_at_exit()
         with suppress(OSError, SwarmError):  # the worker tries again, and removes nothing if that fails
             await self.keep_anonymous_data()
 
-    async def conclude_upgrade(self) -> None:
+    async def compare_and_restore_data(self) -> None:
         """Finds out what a new version did to its data. Call this before the task loses its network."""
         if self._upgrade is not None:
-            await self._upgrade.conclude(self._worker.status)
+            await self._upgrade.compare_and_restore_data(self._worker.status)
 
     async def keep_anonymous_data(self) -> None:
         """Keeps the anonymous volumes to which the task has written.
 
         Call this before anything removes the volumes of the stopped task. Raises OSError, SwarmError."""
-        await self._anonymous.look(has_stopped=True)
+        await self._anonymous.scan(has_stopped=True)

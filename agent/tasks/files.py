@@ -46,7 +46,7 @@ def open_store(directory: Path) -> None:
         raise InternalError(f"memory for secrets cannot be mounted at {directory}: {error.strerror}") from error
 
 
-async def provide(
+async def write_secrets_and_configs(
     directory: Path,
     container: types.ContainerSpec,
     values: Values,
@@ -62,7 +62,7 @@ async def provide(
     secrets = [_File(used, (await objects.get(types.Secret, used.id, TIMEOUT)).spec.data) for used in masked]
     secrets += files[: len(container.secrets)]  # with their placeholders filled in
     if files or secrets or command:
-        await asyncio.to_thread(_write, directory, files, variables, command, secrets)
+        await asyncio.to_thread(_write_files, directory, files, variables, command, secrets)
 
 
 async def _fetch_contents(
@@ -111,7 +111,7 @@ def _decompress(content: bytes, name: str) -> bytes:
     return data
 
 
-def _write(
+def _write_files(
     directory: Path, files: list[_File], variables: dict[str, str], command: list[str], secrets: list[_File]
 ) -> None:
     try:

@@ -42,11 +42,11 @@ class TaskCounters:
 
 
 class NetworkGate(Protocol):
-    async def holds(self, network_ids: frozenset[str], timeout: float) -> None:
+    async def wait_for_networks(self, network_ids: frozenset[str], timeout: float) -> None:
         """Waits until the networks are set up on this node."""
         ...
 
-    async def confines(self, task_id: str, timeout: float) -> None:
+    async def wait_for_egress_rules(self, task_id: str, timeout: float) -> None:
         """Waits until the egress rules of the task are applied."""
         ...
 

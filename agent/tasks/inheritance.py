@@ -26,18 +26,18 @@ TAKEN_BACK_LABEL = "swarm.taken-back"  # it began with files of the image, and a
 
 
 @dataclass
-class AnonymousChoice:
+class AnonymousVolumeChoice:
     """The anonymous volumes chosen for a new container. Both fields are keyed by the name `anonymous.TASK.N`."""
 
     names: dict[str, str] = field(default_factory=dict)  # the lasting volumes that replace new ones
     labels: dict[str, dict[str, str]] = field(default_factory=dict)  # of the new ones
 
 
-async def restore_set_aside_volumes(
+async def reclaim_volumes_after_rollback(
     task: types.Task, volumes: Iterable[settings.VolumeMount], store: VolumeStore
 ) -> None:
-    """Renames the inherited volumes that were set aside, so that `choose` finds them. Raises SwarmError."""
-    inherited = inherited_by(task)
+    """Renames the inherited volumes that were set aside, so that `choose_anonymous_volumes` finds them. Raises SwarmError."""
+    inherited = inherited_volumes_by_target(task)
     for volume in keepable_volumes(task.id, volumes):
         target = normpath(volume.target)
         name = inherited[target].name if target in inherited else ""
@@ -57,13 +57,13 @@ async def restore_set_aside_volumes(
             raise ResourceExhausted(f"the volume {name} cannot be taken back: {error}") from error
 
 
-def choose(
+def choose_anonymous_volumes(
     task: types.Task, volumes: Iterable[settings.VolumeMount], rootfs: Path, store: VolumeStore
-) -> AnonymousChoice:
+) -> AnonymousVolumeChoice:
     """Decides for each anonymous mount whether the container reuses an earlier volume or gets a new one.
 
     The `pre_start` steps and the restarts of a task get the same volumes. Blocks, because it reads files."""
-    choice = AnonymousChoice()
+    choice = AnonymousVolumeChoice()
     inherited = _inherited_names_of_slot(task)
     for volume in keepable_volumes(task.id, volumes):
         target = normpath(volume.target)
@@ -79,15 +79,15 @@ def choose(
     return choice
 
 
-def mounted_name(task: types.Task, volume: settings.VolumeMount, store: VolumeStore) -> str:
+def current_volume_name(task: types.Task, volume: settings.VolumeMount, store: VolumeStore) -> str:
     """The current name of a container's anonymous volume, which may have been renamed. Empty if the volume is gone."""
     target = normpath(volume.target)
-    inherited = inherited_by(task).get(target, types.AnonymousVolume()).name
+    inherited = inherited_volumes_by_target(task).get(target, types.AnonymousVolume()).name
     names = (volume.name, lasting_name(task, target), inherited)
     return next((name for name in names if name and exists(store.path(name))), "")
 
 
-def inherited_by(task: types.Task) -> dict[str, types.AnonymousVolume]:
+def inherited_volumes_by_target(task: types.Task) -> dict[str, types.AnonymousVolume]:
     """The anonymous volumes that the task inherits from earlier tasks, by mount target.
 
     For the main task of a pod, `Task.inherited` also lists the volumes of its sidecars. The result omits those."""
@@ -96,14 +96,16 @@ def inherited_by(task: types.Task) -> dict[str, types.AnonymousVolume]:
     }
 
 
-def inherited_volumes(task: types.Task, store: VolumeStore) -> list[str]:
+def inherited_volume_names(task: types.Task, store: VolumeStore) -> list[str]:
     """The names of the inherited anonymous volumes that exist on this node, without those of the task's sidecars."""
     return [name for name in _inherited_names_of_slot(task).values() if exists(store.path(name))]
 
 
 def _inherited_names_of_slot(task: types.Task) -> dict[str, str]:
-    """The names of the inherited volumes, by target. Omits those that `restore_set_aside_volumes` must rename first."""
-    return {target: each.name for target, each in inherited_by(task).items() if belongs_to(task, each.name)}
+    """The names of the inherited volumes, by target. Omits those that `reclaim_volumes_after_rollback` must rename first."""
+    return {
+        target: each.name for target, each in inherited_volumes_by_target(task).items() if belongs_to(task, each.name)
+    }
 
 
 def keepable_volumes(task_id: str, volumes: Iterable[settings.VolumeMount]) -> Iterator[settings.VolumeMount]:

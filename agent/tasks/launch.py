@@ -73,7 +73,7 @@ class TaskLaunch(Launch):
         super().__init__(task.id, self._expanded_spec(), host.backends)
         self.slot = host.starts
         self.masked_secrets = secrets_of(*containers_of(service.task))  # a task's steps share its log and its volumes
-        self.anonymous = inheritance.AnonymousChoice()
+        self.anonymous = inheritance.AnonymousVolumeChoice()
         self._reported_loss: Loss | None = None
         if task.team_limits.copies_host_paths:
             self.paths = replace(self.paths, host_copies=self.paths.etc / "host-paths")  # it is removed with that
@@ -123,7 +123,7 @@ class TaskLaunch(Launch):
             return None
         if name := partner_of(self.spec):
             async with self.hold_image():  # first, because the partner may exit during a long pull
-                self._partner = await sidecars.join(
+                self._partner = await sidecars.wait_for_partner(
                     self.id, name, self._find_partner, self.backends, self._report_progress
                 )
             self.spec = self._expanded_spec()
@@ -149,9 +149,9 @@ class TaskLaunch(Launch):
             for each in task.attachments
             if container.hostname and each.network_id in domains
         )
-        await host.networks.holds(frozenset(each.network_id for each in task.attachments), NETWORK_TIMEOUT)
+        await host.networks.wait_for_networks(frozenset(each.network_id for each in task.attachments), NETWORK_TIMEOUT)
         if task.team_limits.HasField("egress"):
-            await host.networks.confines(task.id, NETWORK_TIMEOUT)
+            await host.networks.wait_for_egress_rules(task.id, NETWORK_TIMEOUT)
         if task.host_ports:
             conflicts = await host.data_plane.port_conflicts(set(port_keys(task.host_ports)))
             if conflicts:
@@ -205,8 +205,10 @@ class TaskLaunch(Launch):
         volumes = settings.volumes_of(self.id, self.spec.container, self.image.config)
         if volumes and keeps_anonymous_volumes(self._service):
             store = self.backends.volumes
-            await inheritance.restore_set_aside_volumes(self._task, volumes, store)
-            self.anonymous = await asyncio.to_thread(inheritance.choose, self._task, volumes, self.paths.rootfs, store)
+            await inheritance.reclaim_volumes_after_rollback(self._task, volumes, store)
+            self.anonymous = await asyncio.to_thread(
+                inheritance.choose_anonymous_volumes, self._task, volumes, self.paths.rootfs, store
+            )
             self.paths = replace(self.paths, lasting=self.anonymous.names)
 
     async def provide_volume(self, volume: settings.VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
@@ -302,7 +304,7 @@ class TaskLaunch(Launch):
         self._report_progress(message, "")
 
     async def write_secrets(self) -> None:
-        await files.provide(
+        await files.write_secrets_and_configs(
             self.paths.files, self.spec.container, self._placeholder_values(), self._host.objects, self.masked_secrets
         )
 

@@ -89,7 +89,7 @@ class TaskMachine:
         self.state: types.TaskState.ValueType = types.TASK_STATE_UNSPECIFIED
         self._assigned = True
         self._has_health = self._has_readiness = False
-        self._running = "running"  # the message of a task that runs; `service ps` shows what else it says
+        self._running_message = "running"  # the message of a task that runs; `service ps` shows what else it says
         self._outcome: _Outcome | None = None
         self._restarts = 0
 
@@ -109,10 +109,10 @@ class TaskMachine:
             if isinstance(command, Report):
                 assert command.state >= self.state, f"observed state would go back: {self.state} to {command}"
                 self.state = command.state
-        self._validate()
+        self._assert_invariants()
         return commands
 
-    def _validate(self) -> None:
+    def _assert_invariants(self) -> None:
         if self.phase in (Phase.RESTARTING, Phase.STOPPING, Phase.CLEANING):
             assert self._outcome is not None, f"a task that is {self.phase.value} has an outcome"
         if self.phase is Phase.DONE:
@@ -186,7 +186,7 @@ class TaskMachine:
 
     def _on_prepared(self, event: Prepared) -> list[Command]:
         self._has_health, self._has_readiness = event.has_health, event.has_readiness
-        self._running = "; ".join(("running", *event.notices))
+        self._running_message = "; ".join(("running", *event.notices))
         self.phase = Phase.READY
         waits = self.desired == types.TASK_STATE_READY
         ready = Report(
@@ -199,7 +199,7 @@ class TaskMachine:
         return [ready] if waits else [ready, *self._start()]
 
     def _on_rejected(self, event: PrepareFailed | StartFailed) -> list[Command]:
-        return self._clean_up_first(
+        return self._clean_up_then_report(
             Report(types.TASK_STATE_REJECTED, "rejected", _truncate(event.error), urgent=True, cause=event.cause)
         )
 
@@ -221,7 +221,7 @@ class TaskMachine:
             )
             return [probing, WatchExit(), WatchHealth() if self._has_health else WatchReadiness()]
         self.phase = Phase.RUNNING
-        return [Report(types.TASK_STATE_RUNNING, self._running, pid=event.pid, urgent=True), WatchExit()]
+        return [Report(types.TASK_STATE_RUNNING, self._running_message, pid=event.pid, urgent=True), WatchExit()]
 
     # --------------------------------------------------------------------------------------------------- running
 
@@ -229,12 +229,12 @@ class TaskMachine:
         if self._has_readiness:
             return [WatchReadiness()]
         self.phase = Phase.RUNNING
-        return [Report(types.TASK_STATE_RUNNING, self._running, health=types.HEALTH_STATE_HEALTHY, urgent=True)]
+        return [Report(types.TASK_STATE_RUNNING, self._running_message, health=types.HEALTH_STATE_HEALTHY, urgent=True)]
 
     def _on_ready(self, event: BecameReady) -> list[Command]:
         self.phase = Phase.RUNNING
         health = types.HEALTH_STATE_HEALTHY if self._has_health or event.is_checked else types.HEALTH_STATE_UNSPECIFIED
-        message, cause, problem = self._running, types.TASK_CAUSE_UNSPECIFIED, ""
+        message, cause, problem = self._running_message, types.TASK_CAUSE_UNSPECIFIED, ""
         if event.is_opening:
             message, cause = "; ".join(filter(None, (message, event.remark))), types.TASK_CAUSE_OPENING_PORTS
         elif event.is_route_closed:
@@ -252,12 +252,12 @@ class TaskMachine:
         return [Report(self.state, message, event.error, health, urgent=is_running, cause=types.TASK_CAUSE_NOT_READY)]
 
     def _on_never_ready(self, event: NeverReady) -> list[Command]:
-        return self._fail(_truncate(event.error))
+        return self._stop_as_failed(_truncate(event.error))
 
     def _on_unhealthy(self, event: BecameUnhealthy) -> list[Command]:
-        return self._fail(_truncate(f"unhealthy: {event.output}" if event.output else "unhealthy"))
+        return self._stop_as_failed(_truncate(f"unhealthy: {event.output}" if event.output else "unhealthy"))
 
-    def _fail(self, error: str) -> list[Command]:
+    def _stop_as_failed(self, error: str) -> list[Command]:
         self._outcome = _Outcome(
             Report(types.TASK_STATE_FAILED, "failed", error, health=types.HEALTH_STATE_UNHEALTHY, urgent=True)
         )
@@ -301,16 +301,16 @@ class TaskMachine:
 
         The task did not fail or finish. So its restart policy does not apply, as for a task on a lost node."""
         cause = types.TASK_CAUSE_HOST_RESTARTED
-        return self._clean_up_first(
+        return self._clean_up_then_report(
             Report(types.TASK_STATE_SHUTDOWN, "stopped", error, exit_code=exit_code, urgent=True, cause=cause)
         )
 
-    def _clean_up_first(self, report: Report) -> list[Command]:
+    def _clean_up_then_report(self, report: Report) -> list[Command]:
         self._outcome = _Outcome(report)
         self.phase = Phase.CLEANING
         return [CleanUp()]
 
-    def _report_first(self, report: Report) -> list[Command]:
+    def _report_then_clean_up(self, report: Report) -> list[Command]:
         self._outcome = _Outcome(report, reported=True)
         self.phase = Phase.CLEANING
         return [report, CleanUp()]
@@ -320,7 +320,7 @@ class TaskMachine:
     def _restart_or_report(self, event: Exited, report: Report) -> list[Command]:
         is_wanted = self.state == types.TASK_STATE_RUNNING and not is_stop(self.desired)
         if not (event.may_restart and is_wanted) or event.by_host or event.before_boot:
-            return self._report_first(report)
+            return self._report_then_clean_up(report)
         self.phase, self._outcome = Phase.RESTARTING, _Outcome(report)
         return [Restart(report)]
 
@@ -330,21 +330,21 @@ class TaskMachine:
         self._restarts += 1
         times = "once" if self._restarts == 1 else f"{self._restarts} times"
         why = "unhealthy" if last.health == types.HEALTH_STATE_UNHEALTHY else f"exit code {last.exit_code}"
-        self._running = f"running; restarted {times} while no leader was reachable ({why})"
+        self._running_message = f"running; restarted {times} while no leader was reachable ({why})"
         return self._on_started(event)
 
     def _on_not_restarted(self, event: NotRestarted | StartFailed) -> list[Command]:
         assert self._outcome is not None
-        return self._report_first(self._outcome.report)
+        return self._report_then_clean_up(self._outcome.report)
 
     def _on_desired_while_restarting(self, event: DesiredChanged) -> list[Command]:
         assert self._outcome is not None
         self.desired = event.desired
-        return self._clean_up_first(self._outcome.report) if is_stop(event.desired) else []
+        return self._clean_up_then_report(self._outcome.report) if is_stop(event.desired) else []
 
     # ------------------------------------------------------------------------------------------------------ stopping
 
-    def _on_desired(self, event: DesiredChanged) -> list[Command]:
+    def _store_desired_state(self, event: DesiredChanged) -> list[Command]:
         """Only stores the new desired state, because it changes nothing in these phases."""
         self.desired = event.desired
         return []
@@ -375,7 +375,7 @@ class TaskMachine:
         return [Stop()]
 
     def _cancel_before_start(self) -> list[Command]:
-        return self._clean_up_first(Report(types.TASK_STATE_SHUTDOWN, "stopped before it started", urgent=True))
+        return self._clean_up_then_report(Report(types.TASK_STATE_SHUTDOWN, "stopped before it started", urgent=True))
 
     def _on_exited_while_stopping(self, event: Exited) -> list[Command]:
         if self._outcome is None:  # the process exited during draining, before the stop signal
@@ -385,7 +385,7 @@ class TaskMachine:
         last_output = _truncate(event.last_output) if report.error else ""
         final = replace(report, exit_code=event.exit_code, last_output=last_output)
         return (
-            self._clean_up_first(final)
+            self._clean_up_then_report(final)
             if final.state == types.TASK_STATE_SHUTDOWN
             else self._restart_or_report(event, final)
         )
@@ -430,7 +430,7 @@ _TABLE: dict[tuple[Phase, type], Callable[..., list[Command]]] = {
     (Phase.PREPARING, PrepareFailed): _M._on_rejected,
     (Phase.PREPARING, DesiredChanged): _M._on_desired_before_start,
     (Phase.READY, DesiredChanged): _M._on_desired_before_start,
-    (Phase.STARTING, DesiredChanged): _M._on_desired,
+    (Phase.STARTING, DesiredChanged): _M._store_desired_state,
     (Phase.STARTING, Started): _M._on_started,
     (Phase.STARTING, StartFailed): _M._on_rejected,
     (Phase.PROBING, DesiredChanged): _M._on_desired_while_up,
@@ -449,15 +449,15 @@ _TABLE: dict[tuple[Phase, type], Callable[..., list[Command]]] = {
     (Phase.RESTARTING, Started): _M._on_restarted,
     (Phase.RESTARTING, StartFailed): _M._on_not_restarted,
     (Phase.RESTARTING, NotRestarted): _M._on_not_restarted,
-    (Phase.DRAINING, DesiredChanged): _M._on_desired,
+    (Phase.DRAINING, DesiredChanged): _M._store_desired_state,
     (Phase.DRAINING, Drained): _M._on_drained,
     (Phase.DRAINING, BecameUnhealthy): _M._on_drained,
     (Phase.DRAINING, Exited): _M._on_exited_while_stopping,
-    (Phase.STOPPING, DesiredChanged): _M._on_desired,
+    (Phase.STOPPING, DesiredChanged): _M._store_desired_state,
     (Phase.STOPPING, Exited): _M._on_exited_while_stopping,
-    (Phase.CLEANING, DesiredChanged): _M._on_desired,
+    (Phase.CLEANING, DesiredChanged): _M._store_desired_state,
     (Phase.CLEANING, CleanedUp): _M._on_cleaned_up,
-    (Phase.DONE, DesiredChanged): _M._on_desired,
+    (Phase.DONE, DesiredChanged): _M._store_desired_state,
     **{(phase, Unassigned): _M._on_unassigned for phase in Phase},
 }
 

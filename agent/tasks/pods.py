@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 from agent.tasks import events
 from agent.tasks.machine import is_final
 
-type Reported = tuple[types.Task, types.TaskStatus]  # the status is the agent's, which is newer than the task's
+type TaskWithStatus = tuple[types.Task, types.TaskStatus]  # the status is the agent's, which is newer than the task's
 
 
 def pod_id(task: types.Task) -> str:
@@ -26,7 +26,7 @@ def needs_healthy_partner(sidecar: types.ServiceSpec) -> bool:
     return partner_of(sidecar.task) in healthy
 
 
-def sidecar_problem(task: types.Task, sidecars: Iterable[Reported]) -> str:
+def sidecar_problem(task: types.Task, sidecars: Iterable[TaskWithStatus]) -> str:
     """Why the sidecars of a task are not all ready. Empty if they are."""
     newest = {each.revision_id: (each, status) for each, status in sorted(sidecars, key=_created_index)}
     for revision_id in task.sidecars:
@@ -38,7 +38,7 @@ def sidecar_problem(task: types.Task, sidecars: Iterable[Reported]) -> str:
     return ""
 
 
-def pods_to_keep(tasks: Iterable[Reported]) -> set[str]:
+def pods_to_keep(tasks: Iterable[TaskWithStatus]) -> set[str]:
     """The ids of the pods whose shared volumes must stay.
 
     These pods still run, or their last task exited without a request to stop, so that it may be restarted."""
@@ -52,7 +52,7 @@ def _was_stopped(status: types.TaskStatus) -> bool:
     return status.state == types.TASK_STATE_SHUTDOWN and cause_of(status) != types.TASK_CAUSE_HOST_RESTARTED
 
 
-def _created_index(reported: Reported) -> int:
+def _created_index(reported: TaskWithStatus) -> int:
     return reported[0].meta.created_index
 
 
@@ -73,7 +73,7 @@ class PodReadiness:
 
         This wait has no timeout, because each sidecar has its own. A sidecar may be what opens the task's ports."""
         self.has_begun = True
-        self.review()
+        self.post_if_changed()
         await self._sidecars_ready.wait()
 
     def resume(self, *, is_ready: bool, is_checked: bool) -> None:
@@ -82,13 +82,13 @@ class PodReadiness:
         self.has_begun = True
         self._own = events.BecameReady(is_checked=is_checked) if is_ready or not is_checked else None
         self._posted = self._own if is_ready else None
-        self.review()
+        self.post_if_changed()
 
-    def post(self, own: events.Event) -> None:
+    def post_own_event(self, own: events.Event) -> None:
         self._own, self._posted = own, None
-        self.review()
+        self.post_if_changed()
 
-    def review(self) -> None:
+    def post_if_changed(self) -> None:
         """Posts the pod's readiness if it has changed. Call this when a sidecar or the list of them has changed."""
         if not self.has_begun:
             return

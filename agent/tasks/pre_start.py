@@ -59,7 +59,7 @@ def step_spec(task_id: str, spec: types.ServiceSpec, step: types.ContainerSpec) 
     return made
 
 
-async def wait_for_turn(post: Callable[[Event], None], may_start: asyncio.Event) -> None:
+async def wait_for_old_task(post: Callable[[Event], None], may_start: asyncio.Event) -> None:
     """Reports the task as prepared, so that the managers stop its predecessor. Then waits until the task may start."""
     if not may_start.is_set():
         post(PREPARED)
@@ -67,7 +67,7 @@ async def wait_for_turn(post: Callable[[Event], None], may_start: asyncio.Event)
 
 
 @dataclass(frozen=True)
-class Steps:
+class PreStartSteps:
     """Runs the `pre_start` steps of one task. `before_start` waits until the volumes are free. `last_line` reads the log."""
 
     container: Container
@@ -81,19 +81,19 @@ class Steps:
         for launch in (*steps, main):
             async with launch.hold_image():
                 pass
-        await wait_for_turn(self.post, may_start)
+        await wait_for_old_task(self.post, may_start)
         for number, step in enumerate(steps, 1):
             step.masked_secrets = main.masked_secrets
             position = f"{number} of {len(steps)}"
             try:
-                await self._run(step, position)
+                await self._run_step(step, position)
             except ContainerEnded, NoLease:  # the step has not begun
                 raise
             except SwarmError as error:
                 raise StepFailed(f"pre-start step {position}: {error}") from error
             await self.container.reset()
 
-    async def _run(self, step: StepLaunch, position: str) -> None:
+    async def _run_step(self, step: StepLaunch, position: str) -> None:
         await self.container.create(step)
         await self.before_start(step)
         self.post(PrepareProgress(f"{RUNS_STEP} {position}", cause=types.TASK_CAUSE_RUNS_STEP))

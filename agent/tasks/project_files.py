@@ -25,19 +25,19 @@ INTERVAL = 10.0  # seconds between two looks
 MAX_EXAMINED = 10_000  # files in each look
 
 
-async def project_files(
+async def watch_written_project_files(
     container: Container, backends: Backends, paths: Callable[[], Iterable[str]]
 ) -> AsyncIterator[list[str]]:
     """Scans the container's `paths` repeatedly. Each scan yields one written file for each path that has any."""
     while True:
         with suppress(OSError, SwarmError):  # this must not fail the task
             rootfs, since = await backends.images.mount(container.id), container.view.created_at.seconds
-            found = [await asyncio.to_thread(written_file, rootfs, path, since) for path in list(paths())]
+            found = [await asyncio.to_thread(find_written_file, rootfs, path, since) for path in list(paths())]
             yield list(filter(None, found))
         await backends.sleep(INTERVAL)
 
 
-def written_file(rootfs: Path, path: str, since: float) -> str:
+def find_written_file(rootfs: Path, path: str, since: float) -> str:
     """The path in the container of a data file below `path` that was written after `since`. Empty if there is none."""
     upper, resolved = rootfs.with_name("upper"), path_in_root(rootfs, path) or rootfs / path.lstrip("/")
     try:

@@ -39,7 +39,7 @@ def is_start_timeout_over(timeout: float, age: float, since_write: float) -> boo
 
 
 @dataclass(eq=False)
-class Readiness:
+class ReadinessWatcher:
     """Watches whether one task can take requests.
 
     `listeners` returns None after the container's exit. `awaited` returns the ports that the task must open. It is
@@ -48,26 +48,26 @@ class Readiness:
     backends: Backends
     listeners: Callable[[], Awaitable[list[types.Listener] | None]]
     awaited: Callable[[], AwaitedPorts]
-    awaited_at_first: Callable[[], AwaitedPorts]
+    first_deployment_ports: Callable[[], AwaitedPorts]
     route_problem: Callable[[], Awaitable[str]]
     post: Callable[[events.Event], None]
     timeout: float
     has_deadline: bool
-    may_convert: bool = False
+    is_database_without_timeout: bool = False
     last_write: Callable[[], float] = lambda: -inf  # of data, by the monotonic clock
     _posted: events.Event | None = None
 
     async def watch(self, monitor: HealthMonitor | None) -> None:
         began = self.backends.clock.monotonic()
         remark, is_passed = await self._wait_for_ports(began)
-        if self.may_convert:
+        if self.is_database_without_timeout:
             began = self.backends.clock.monotonic()
         if not is_passed or not await self._wait_for_routes(began):
             return
         if monitor is None:
-            await self._announce_ready(events.BecameReady(remark=remark), began)
+            await self._report_ready(events.BecameReady(remark=remark), began)
         elif await self._wait_for_check(monitor, began):
-            await self._announce_ready(events.BecameReady(is_checked=True), began)
+            await self._report_ready(events.BecameReady(is_checked=True), began)
             await self._watch_check_changes(monitor)
 
     async def resume(self, monitor: HealthMonitor | None, *, was_opening: bool) -> None:
@@ -77,14 +77,14 @@ class Readiness:
         if monitor is not None:
             await self._watch_check_changes(monitor)
         elif was_opening:
-            await self._announce_ready(events.BecameReady(), self.backends.clock.monotonic())
+            await self._report_ready(events.BecameReady(), self.backends.clock.monotonic())
 
-    async def _announce_ready(self, ready: events.BecameReady, began: float) -> None:
+    async def _report_ready(self, ready: events.BecameReady, began: float) -> None:
         """Reports the task as ready, so that it gets requests.
 
         In a first deployment, the report also says that ports are still opening, until they are open or the start
         timeout is over."""
-        while (awaited := self.awaited_at_first()) and (listeners := await self.listeners()) is not None:
+        while (awaited := self.first_deployment_ports()) and (listeners := await self.listeners()) is not None:
             of_route = routed.find_closed_port(listeners) if (routed := self.awaited()).is_routed else None
             closed, age = of_route or awaited.find_closed_port(listeners), self.backends.clock.monotonic() - began
             if closed is None or age >= self.timeout:
@@ -94,7 +94,7 @@ class Readiness:
                 break
             remark = self._with_timeout(closed.describe_wait()) if age >= MAX_POLL else ""
             self._post_if_changed(replace(ready, remark=remark, is_opening=True))
-            await self._pause(age)
+            await self._sleep_until_next_poll(age)
         self._post_if_changed(ready)
 
     async def _wait_for_ports(self, began: float) -> tuple[str, bool]:
@@ -106,12 +106,12 @@ class Readiness:
             now = self.backends.clock.monotonic()
             if listeners != known:
                 known, changed_at = listeners, now
-            closed, is_over = awaited.find_closed_port(listeners), self._is_late(began)
+            closed, is_over = awaited.find_closed_port(listeners), self._is_timeout_over(began)
             if closed is None:
                 return "", True
-            if self.may_convert and not listeners:
+            if self.is_database_without_timeout and not listeners:
                 self._post_if_changed(events.NotReady(f"{closed.describe_wait()}; a database has no start timeout"))
-                await self._pause(now - changed_at)
+                await self._sleep_until_next_poll(now - changed_at)
                 began = now
                 continue
             if awaited.may_run_despite_closed_port(listeners, now - changed_at, is_late=is_over):
@@ -120,14 +120,14 @@ class Readiness:
                 break
             if not is_over and now - began >= MAX_POLL:  # a quick start needs no explanation
                 self._post_if_changed(events.NotReady(self._with_timeout(closed.describe_wait())))
-            await self._pause(now - began)
+            await self._sleep_until_next_poll(now - began)
         return "", not awaited
 
-    def _is_late(self, began: float) -> bool:
+    def _is_timeout_over(self, began: float) -> bool:
         now = self.backends.clock.monotonic()
         return is_start_timeout_over(self.timeout, now - began, now - self.last_write())
 
-    async def _pause(self, age: float) -> None:
+    async def _sleep_until_next_poll(self, age: float) -> None:
         await self.backends.sleep(min(MAX_POLL, max(MIN_POLL, age / 10)))
 
     async def _wait_for_routes(self, began: float) -> bool:
@@ -135,7 +135,7 @@ class Readiness:
 
         Only a task with a deadline has route checks."""
         while problem := await self.route_problem():
-            if not self._is_late(began):
+            if not self._is_timeout_over(began):
                 self._post_if_changed(events.NotReady(self._with_timeout(f"waiting for its domain to work: {problem}")))
             elif self._report_timeout(problem):
                 return False
@@ -144,7 +144,7 @@ class Readiness:
 
     async def _wait_for_check(self, monitor: HealthMonitor, began: float) -> bool:
         while not (result := await monitor.next_probe()).healthy:
-            if not (self.timeout and self._is_late(began)):
+            if not (self.timeout and self._is_timeout_over(began)):
                 self._post_if_changed(
                     events.NotReady(f"waiting for its readiness check to pass (last try: {result.summary})")
                 )
@@ -154,7 +154,7 @@ class Readiness:
 
     def _report_timeout(self, problem: str, *, may_stop: bool = True) -> bool:
         """Reports that the start timeout is over. Returns True if the task fails, and False if the wait continues."""
-        if may_stop and not self.may_convert:
+        if may_stop and not self.is_database_without_timeout:
             self._post_if_changed(events.NeverReady(self._timeout_message(problem)))
             return True
         if not (isinstance(self._posted, events.NotReady) and self._posted.error):
@@ -199,13 +199,13 @@ class Readiness:
         while (listeners := await self.listeners()) is not None:
             if open_ports(listeners) or has_passed_check():
                 return True
-            if age >= (self.timeout or DEFAULT_START_TIMEOUT) and self._is_late(began):
+            if age >= (self.timeout or DEFAULT_START_TIMEOUT) and self._is_timeout_over(began):
                 return False
             await asyncio.sleep(delay := min(MAX_SIGN_POLL, max(MIN_POLL, age / 20)))
             age += delay
         return None
 
-    async def survey(self) -> AsyncIterator[list[int]]:
+    async def watch_open_ports(self) -> AsyncIterator[list[int]]:
         """Yields the open ports of a running task whenever they change. Its successors must open the same ports.
 
         The polling ends with the start timeout, because no successor would wait longer. It slows down once a port is

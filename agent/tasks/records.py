@@ -177,12 +177,12 @@ def _decode(value: dict[str, object]) -> TaskRecord:
         raise ValueError("container is not an object")
     status = types.TaskStatus(
         state=types.TaskState.Value(f"TASK_STATE_{str(value['state']).upper()}"),
-        at=timestamp(_seconds(value["at"])),
+        at=timestamp(_as_number(value["at"])),
         message=str(value["message"]),
         error=str(value["error"]),
-        cause=types.TaskCause.ValueType(int(_seconds(value.get("cause", 0)))),
-        data=types.DataOutcome.ValueType(int(_seconds(value.get("data", 0)))),
-        health=types.HealthState.ValueType(int(_seconds(value["health"]))),
+        cause=types.TaskCause.ValueType(int(_as_number(value.get("cause", 0)))),
+        data=types.DataOutcome.ValueType(int(_as_number(value.get("data", 0)))),
+        health=types.HealthState.ValueType(int(_as_number(value["health"]))),
         container=types.ContainerStatus(
             container_id=container["id"],
             pid=container["pid"],
@@ -193,22 +193,22 @@ def _decode(value: dict[str, object]) -> TaskRecord:
         ),
     )
     if value["running_since"] is not None:
-        status.running_since.CopyFrom(timestamp(_seconds(value["running_since"])))
+        status.running_since.CopyFrom(timestamp(_as_number(value["running_since"])))
     if isinstance(ports := value.get("open_ports"), list):
         status.open_ports.extend(ports)
     for name in _WRITES:
         if isinstance(paths := value.get(name), list):
             getattr(status, name).extend(paths)
-    status.anonymous_volumes.extend(_anonymous_volumes(value))
+    status.anonymous_volumes.extend(_decode_anonymous_volumes(value))
     if isinstance(kills := value.get("memory_kills"), list) and kills[0]:
         status.memory_kills.CopyFrom(types.MemoryKills(count=kills[0], last_at=timestamp(kills[1])))
     add_task_cause(status)
     check = value["check"]
     health = HealthCheck(**{**check, "arguments": tuple(check["arguments"])}) if isinstance(check, dict) else None
-    return TaskRecord(str(value["task"]), status, int(_seconds(value["stop_signal"])), health)
+    return TaskRecord(str(value["task"]), status, int(_as_number(value["stop_signal"])), health)
 
 
-def _anonymous_volumes(value: dict[str, object]) -> list[types.AnonymousVolume]:
+def _decode_anonymous_volumes(value: dict[str, object]) -> list[types.AnonymousVolume]:
     if isinstance(details := value.get("anonymous_details"), list):
         return [types.AnonymousVolume(**each) for each in details]
     if isinstance(volumes := value.get("anonymous_volumes"), list):  # the previous release knows only these
@@ -218,7 +218,7 @@ def _anonymous_volumes(value: dict[str, object]) -> list[types.AnonymousVolume]:
     return []
 
 
-def _seconds(value: object) -> float:
+def _as_number(value: object) -> float:
     if not isinstance(value, int | float):
         raise ValueError(f"{value!r} is not a number")
     return float(value)

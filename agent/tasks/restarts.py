@@ -46,7 +46,7 @@ def is_restartable(task: types.Task, spec: types.ServiceSpec, *, has_failed: boo
     )
 
 
-def _has_only_own_volumes(volumes: VolumeStore, task_id: str) -> bool:
+def _has_only_local_volumes(volumes: VolumeStore, task_id: str) -> bool:
     """Whether all volumes of the task are local directories without a lease, so that no other node can use them."""
     names = volumes.used_by(task_id)
     return all(map(volumes.is_directory, names)) and not any(
@@ -62,14 +62,14 @@ class InPlaceRestarts:
         self._backoff = 0.0
         self.memory_kills = 0  # in earlier runs, because each has a new cgroup
 
-    def applies(self, task: types.Task, spec: types.ServiceSpec | None, *, has_failed: bool) -> bool:
+    def may_restart(self, task: types.Task, spec: types.ServiceSpec | None, *, has_failed: bool) -> bool:
         return (
             spec is not None
             and is_restartable(task, spec, has_failed=has_failed)
-            and _has_only_own_volumes(self._backends.volumes, task.id)
+            and _has_only_local_volumes(self._backends.volumes, task.id)
         )
 
-    async def run(
+    async def restart_unless_leader_responds(
         self,
         task: types.Task,
         spec: types.ServiceSpec,

@@ -84,7 +84,7 @@ class RouteChecks:
 
         await asyncio.gather(*(one(*each) for each in enumerate(checks)))
 
-    async def problem(self, checks: Sequence[types.RouteCheck], address: str) -> str:
+    async def find_failing_route(self, checks: Sequence[types.RouteCheck], address: str) -> str:
         """Names a route that fails on the task at `address`, but worked on the old task. Empty if the task passes."""
         await self.query_old_tasks(checks)
         for position, check in enumerate(checks):

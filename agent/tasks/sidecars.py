@@ -36,7 +36,7 @@ class Partner:
         return Path(f"/proc/{self.pid}/ns/net")
 
 
-async def join(
+async def wait_for_partner(
     task_id: str,
     name: str,
     find: Callable[[str], Partner | None],

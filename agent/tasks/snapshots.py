@@ -23,15 +23,15 @@ from swarm.specs.storage.writers import written_data, written_volumes
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends
-from agent.tasks.inheritance import inherited_volumes
+from agent.tasks.inheritance import inherited_volume_names
 
 log = logging.getLogger(__name__)
 
 TIMEOUT = 60.0  # seconds by which a snapshot may delay an application, before and again after its turn has come
-type Turn = Callable[[], Awaitable[None]]
+type WaitForOldTask = Callable[[], Awaitable[None]]
 
 
-class ReleaseSnapshots:
+class ReleaseVolumeSnapshots:
     """Takes the snapshots of one task's volumes before a release, and lists them in the task's status."""
 
     def __init__(self, backends: Backends) -> None:
@@ -39,20 +39,22 @@ class ReleaseSnapshots:
         self._snapshots: dict[str, str] = {}  # by volume
         self._problems: dict[str, str] = {}  # by volume: why it has none
 
-    async def take(self, task: types.Task, spec: types.TaskSpec, wait_for_turn: Turn) -> None:
+    async def take_snapshots(self, task: types.Task, spec: types.TaskSpec, wait_for_old_task: WaitForOldTask) -> None:
         """Snapshots the task's volumes, if the managers ask for that.
 
-        Call this before the task starts. If a snapshot is needed, it calls `wait_for_turn`, which stops the old task."""
+        Call this before the task starts. If a snapshot is needed, it calls `wait_for_old_task`, which stops the old task."""
         if not task.HasField("snapshot_at") or self._snapshots:
             return
-        names = (*self._volumes(spec), *inherited_volumes(task, self._store))
+        names = (*self._local_volumes_with_data(spec), *inherited_volume_names(task, self._store))
         self._snapshots = {name: superseded_volume(name, task.snapshot_at.seconds) for name in names}
         async with AsyncExitStack() as locks:
             try:
                 async with asyncio.timeout(None if task.upgrade.is_undeclared else TIMEOUT) as deadline:
                     for name in self._snapshots.values():
                         await locks.enter_async_context(self._store.lock_for_choosing_files(name))
-                    await self._take_missing(task, lambda: _wait_with_deadline_paused(deadline, wait_for_turn))
+                    await self._take_missing_snapshots(
+                        task, lambda: _wait_with_deadline_paused(deadline, wait_for_old_task)
+                    )
             except TimeoutError:
                 self._skip_snapshots(
                     dict.fromkeys(self._volumes_without_snapshot(), f"the copy took more than {TIMEOUT:g} s")
@@ -60,7 +62,7 @@ class ReleaseSnapshots:
             except (OSError, SwarmError) as error:
                 self._skip_snapshots(dict.fromkeys(self._volumes_without_snapshot(), str(error)))
 
-    def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
+    def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
         if not self._snapshots:
             return status
         status = deepcopy(status)
@@ -70,7 +72,7 @@ class ReleaseSnapshots:
         )
         return status
 
-    def _volumes(self, task: types.TaskSpec) -> list[str]:
+    def _local_volumes_with_data(self, task: types.TaskSpec) -> list[str]:
         """The task's volumes that are directories of this node, and have data."""
         spec, store = types.ServiceSpec(task=task), self._store
         return [
@@ -84,7 +86,7 @@ class ReleaseSnapshots:
         found = (name for name, kept in self._snapshots.items() if not exists(self._store.path(kept)))
         return [name for name in found if name not in self._problems]
 
-    async def _take_missing(self, task: types.Task, wait_for_turn: Turn) -> None:
+    async def _take_missing_snapshots(self, task: types.Task, wait_for_old_task: WaitForOldTask) -> None:
         from agent.volumes.upgrades import (  # most hosts never need it
             reasons_to_skip_snapshots,
             take_application_snapshots,
@@ -107,7 +109,7 @@ class ReleaseSnapshots:
 
         @asynccontextmanager
         async def quiesce() -> AsyncIterator[None]:
-            await wait_for_turn()
+            await wait_for_old_task()
             async with freezer.frozen(others) if freezer and others() else nullcontext():
                 yield
 
@@ -123,7 +125,7 @@ class ReleaseSnapshots:
             self._store.skipped_snapshots[name] = self._snapshots[name], why
 
 
-async def _wait_with_deadline_paused(deadline: asyncio.Timeout, wait: Turn) -> None:
+async def _wait_with_deadline_paused(deadline: asyncio.Timeout, wait: WaitForOldTask) -> None:
     """Suspends the deadline during the wait, and then restarts it."""
     is_set = deadline.when() is not None
     deadline.reschedule(None)

@@ -37,7 +37,7 @@ class StoppedTask(Protocol):
     @property
     def grace_period(self) -> float: ...
 
-    async def note(self, status: types.TaskStatus, *, urgent: bool = False) -> None: ...
+    async def update_status(self, status: types.TaskStatus, *, urgent: bool = False) -> None: ...
 
 
 class StopSequence:
@@ -97,7 +97,7 @@ class StopSequence:
             status = deepcopy(self._worker.record.status)
             status.message = f"running; {remark}" if remark else "running"
             status.cause = types.TASK_CAUSE_AWAITS_CONNECTIONS if remark else types.TASK_CAUSE_NONE
-            await self._worker.note(status)
+            await self._worker.update_status(status)
 
     async def _run_hook_once(self) -> float:
         """Runs the pre-stop hook, unless it has run already. Returns the seconds that are left of the grace period."""

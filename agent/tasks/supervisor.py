@@ -24,7 +24,7 @@ from swarm.v1 import types_pb2 as types
 from agent.host.layout import ContainerOwner
 from agent.runtime.interface import ContainerPhase, ContainerState
 from agent.session.mirror import Mirror
-from agent.tasks.closed_ports import ExpectedPorts, ports_of
+from agent.tasks.closed_ports import ExpectedPorts, expected_ports_of
 from agent.tasks.host import TaskHost
 from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import is_stop
@@ -53,7 +53,7 @@ class TaskSupervisor:
         self.workers: dict[str, TaskWorker] = {}  # by id; also those of finished tasks
         self._running: dict[str, asyncio.Task[None]] = {}
         self._recovered: dict[str, TaskRecord] | None = {}
-        self._unconfirmed: dict[str, TaskRecord] = {}  # tasks that get a worker only when a manager has spoken
+        self._postponed: dict[str, TaskRecord] = {}  # tasks that get a worker only when a manager has spoken
         self._found: dict[str, ContainerState] = {}
         self._sweep: asyncio.Task[None] | None = None
         self._takes_tasks = True
@@ -82,24 +82,24 @@ class TaskSupervisor:
             self._resend_statuses(mirror)
         if is_first:
             self._sweep = asyncio.create_task(
-                self._backends.loops.supervise("leftovers of tasks", self._sweep_until_clean)
+                self._backends.loops.supervise("leftovers of tasks", self._remove_leftovers_until_clean)
             )
 
     def _resume_recorded_tasks(self, mirror: Mirror, records: dict[str, TaskRecord], *, is_confirmed: bool) -> None:
         """Starts workers for the tasks of an earlier agent process, except those that must wait for a manager."""
         if is_confirmed:
-            self._adopt_unconfirmed(mirror)
+            self._start_workers_for_postponed_tasks(mirror)
         else:
-            self._hold_unstarted(mirror, records)
+            self._postpone_unstarted_tasks(mirror, records)
         for task_id, record in records.items():
-            if task_id not in self._unconfirmed:
+            if task_id not in self._postponed:
                 self._start_worker(task_id, record, mirror)
 
     def _match_workers_to_assignments(self, mirror: Mirror) -> None:
         """Starts a worker for each new task, passes changed tasks on, and stops the tasks that are no longer assigned."""
         for task_id, task in mirror.tasks.items():
             worker = self.workers.get(task_id)
-            if worker is None and self._takes_tasks and task_id not in self._unconfirmed:
+            if worker is None and self._takes_tasks and task_id not in self._postponed:
                 self._start_worker(task_id, None, mirror)
             elif worker is not None and worker.task != task:
                 worker.assign(task, mirror)
@@ -120,7 +120,7 @@ class TaskSupervisor:
                 for wanted in launch.known_volume_specs():
                     await asyncio.to_thread(volumes.accept_options, worker.task_id, wanted, seconds_of(status.at))
 
-    def _hold_unstarted(self, mirror: Mirror, records: dict[str, TaskRecord]) -> None:
+    def _postpone_unstarted_tasks(self, mirror: Mirror, records: dict[str, TaskRecord]) -> None:
         """Holds back the tasks that seem not to have started, until a manager confirms them.
 
         If a task's container still exists, the host has not rebooted, so its record is reliable. Any other task may
@@ -130,17 +130,17 @@ class TaskSupervisor:
             found = self._found.get(task_id)
             exists = found is not None and found.phase is not ContainerPhase.EXITED
             if not exists and record.status.state < types.TASK_STATE_STARTING:
-                self._unconfirmed[task_id] = record
+                self._postponed[task_id] = record
 
-    def _adopt_unconfirmed(self, mirror: Mirror) -> None:
-        held, self._unconfirmed = self._unconfirmed, {}
+    def _start_workers_for_postponed_tasks(self, mirror: Mirror) -> None:
+        held, self._postponed = self._postponed, {}
         for task_id, record in held.items():
             is_outdated = task_id in mirror.tasks and mirror.tasks[task_id].status.state > record.status.state
             self._start_worker(task_id, None if is_outdated else record, mirror)
 
     def _start_worker(self, task_id: str, record: TaskRecord | None, mirror: Mirror) -> None:
         self._new_worker(task_id, record, mirror, self._found.pop(task_id, None))
-        self._running[task_id] = asyncio.create_task(self._run(task_id))
+        self._running[task_id] = asyncio.create_task(self._run_worker(task_id))
 
     def _new_worker(
         self, task_id: str, record: TaskRecord | None, mirror: Mirror, found: ContainerState | None
@@ -154,16 +154,16 @@ class TaskSupervisor:
             if record is None and task.status.state >= types.TASK_STATE_ACCEPTED:
                 # The record is lost. Continue from the managers' status, because the state never goes back.
                 worker.record = TaskRecord(task_id, task.status)
-        worker.begin(found)
+        worker.post_first_event(found)
         if task is None:
             worker.unassign()
 
-    async def _run(self, task_id: str) -> None:
+    async def _run_worker(self, task_id: str) -> None:
         attempts = itertools.count()
 
         async def work() -> None:
             if next(attempts):
-                await self._replace(self.workers[task_id])
+                await self._replace_failed_worker(self.workers[task_id])
             await self.workers[task_id].run()
 
         try:
@@ -175,7 +175,7 @@ class TaskSupervisor:
                 if not self.workers:
                     self._emptied.set()
 
-    async def _replace(self, failed: TaskWorker) -> None:
+    async def _replace_failed_worker(self, failed: TaskWorker) -> None:
         """Replaces a failed worker. The new one adopts the task, as after a restart of the agent."""
         found = await self._engine.found(ContainerOwner.TASK)
         self._engine.forget(failed.container)
@@ -214,7 +214,7 @@ class TaskSupervisor:
                     except TimeoutError as error:
                         raise DeadlineExceeded(f"task {old.task_id} still uses the volume {name}") from error
 
-    async def _sweep_until_clean(self) -> None:
+    async def _remove_leftovers_until_clean(self) -> None:
         for wait in SWEEP_RETRIES.delays(self._rng):
             if await self._remove_leftovers():
                 return
@@ -232,7 +232,7 @@ class TaskSupervisor:
         clean = True
         for task_id in sorted(found):
             worker = self.workers.get(task_id)
-            if task_id not in self._unconfirmed and (worker is None or worker.machine.finished):
+            if task_id not in self._postponed and (worker is None or worker.machine.finished):
                 log.info("removing the leftovers of task %s", task_id)
                 try:
                     if worker is not None:  # its final report may still be under way
@@ -248,7 +248,7 @@ class TaskSupervisor:
 
         def lasting() -> set[str]:
             known = (worker for worker in self.workers.values() if worker.is_assigned or not worker.machine.finished)
-            held = [task for task in self._mirror.tasks.values() if task.id in self._unconfirmed]
+            held = [task for task in self._mirror.tasks.values() if task.id in self._postponed]
             return pods_to_keep(
                 [*((each.task, each.status) for each in known), *((task, task.status) for task in held)]
             )
@@ -280,7 +280,7 @@ class TaskSupervisor:
     async def remove_all(self, timeout: float) -> None:
         """Stops and removes every task because the node leaves. Raises DeadlineExceeded if some are left after
         `timeout` seconds."""
-        self._adopt_unassigned()
+        self._start_workers_without_assignments()
         for worker in list(self.workers.values()):
             worker.unassign()
         try:
@@ -304,14 +304,14 @@ class TaskSupervisor:
                 log.warning("task %s has not stopped in time", worker.task_id)
 
         self._takes_tasks = False
-        self._adopt_unassigned()
+        self._start_workers_without_assignments()
         await asyncio.gather(*map(stop, self.workers.values()))
 
-    def _adopt_unassigned(self) -> None:
+    def _start_workers_without_assignments(self) -> None:
         """Adopts the recorded tasks for which no assignments have arrived. Their workers then stop them."""
         for task_id, record in (self._recovered or {}).items():
             self._start_worker(task_id, record, Mirror())
-        self._adopt_unconfirmed(Mirror())
+        self._start_workers_for_postponed_tasks(Mirror())
         self._recovered = None
 
     # ------------------------------------------------------------------------------------------------------- views
@@ -345,8 +345,8 @@ class TaskSupervisor:
         running = (worker for worker in self.workers.values() if worker.machine.state == types.TASK_STATE_RUNNING)
         return {worker.task_id: worker.status.container.pid for worker in running}
 
-    def ports_of(self, task: types.Task) -> ExpectedPorts:
-        return ports_of(task, self._mirror)
+    def expected_ports_of(self, task: types.Task) -> ExpectedPorts:
+        return expected_ports_of(task, self._mirror)
 
     def old_address(self, task: types.Task, revision_id: str) -> str:
         return old_address(task, revision_id, self._mirror)
@@ -354,7 +354,7 @@ class TaskSupervisor:
     def worker(self, task_id: str) -> TaskWorker | None:
         return self.workers.get(task_id)
 
-    def sidecars(self, task: types.Task) -> list[TaskWorker]:
+    def sidecars_of(self, task: types.Task) -> list[TaskWorker]:
         return [worker for worker in self.workers.values() if worker.task.partner_id == task.id]
 
     def has_pod_started(self, pod: str) -> bool:
@@ -362,7 +362,7 @@ class TaskSupervisor:
         statuses = (worker.status for worker in self.workers.values() if pod in (worker.task_id, worker.task.pod_id))
         return any(status.HasField("running_since") or status.container.exit_code for status in statuses)
 
-    def partner(self, sidecar: types.Task, name: str) -> Partner | None:
+    def find_partner(self, sidecar: types.Task, name: str) -> Partner | None:
         """The running or starting container whose network a sidecar should join, or None.
 
         `name` is the container's name or id, or the name of its service. A short prefix of an id does not match,

@@ -26,7 +26,7 @@ MAX_REPORTS = 32  # of each kind in a description, whose size is limited
 
 
 @dataclass(eq=False)
-class TeamLimits:
+class TeamLimitWatcher:
     """Applies the teams' size limits to volumes, and reports nearly full volumes and refused connections.
 
     `changed` is called when `reports` has changed. The caller must signal `assigned` after each change of the node's
@@ -38,12 +38,12 @@ class TeamLimits:
     changed: Callable[[], None]
     assigned: Pulse = field(default_factory=Pulse)
     _refused: list[LimitReport] = field(default_factory=list)
-    _large: list[LimitReport] = field(default_factory=list)
+    _nearly_full: list[LimitReport] = field(default_factory=list)
     _counts: dict[str, tuple[int, float]] = field(default_factory=dict)  # by volume: bytes, and until when they hold
 
     @property
     def reports(self) -> list[LimitReport]:
-        return [*self._refused, *self._large]
+        return [*self._refused, *self._nearly_full]
 
     async def watch_connections(self) -> None:
         while True:
@@ -56,9 +56,9 @@ class TeamLimits:
 
     async def watch_volumes(self) -> None:
         while True:
-            reports = [report async for report in self._large_volumes()][:MAX_REPORTS]
-            if reports != self._large:
-                self._large = reports
+            reports = [report async for report in self._nearly_full_volumes()][:MAX_REPORTS]
+            if reports != self._nearly_full:
+                self._nearly_full = reports
                 self.changed()
             await self._wait_for_next_check()
 
@@ -80,7 +80,7 @@ class TeamLimits:
             self._counts[name] = size, now() + min(MAX_COUNT_AGE, (now() - began) / DUTY_CYCLE)
         return self._counts[name][0]
 
-    async def _large_volumes(self) -> AsyncIterator[LimitReport]:
+    async def _nearly_full_volumes(self) -> AsyncIterator[LimitReport]:
         tasks = self._limited_tasks()
         users = await asyncio.to_thread(self.volumes.all_users) if tasks else {}
         for name, ids in sorted(users.items()):

@@ -40,15 +40,15 @@ from agent.runtime.observation import KILLED
 from agent.session.mirror import Mirror
 from agent.tasks import events, failures, sidecars, views
 from agent.tasks.checks import TaskChecks, TaskNetwork
-from agent.tasks.data_reports import DataReports
+from agent.tasks.data_reports import TaskDataReporter
 from agent.tasks.events import Command, Event, group_reports
 from agent.tasks.host import ServiceKey, TaskHost
 from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import TaskMachine, is_final, is_stop
 from agent.tasks.one_off import AwaitedClient
 from agent.tasks.pods import PodReadiness, sidecar_problem
-from agent.tasks.pre_start import PREPARED, StepLaunch, Steps, step_spec, wait_for_turn
-from agent.tasks.project_files import project_files
+from agent.tasks.pre_start import PREPARED, PreStartSteps, StepLaunch, step_spec, wait_for_old_task
+from agent.tasks.project_files import watch_written_project_files
 from agent.tasks.records import TaskRecord, must_save_change, next_status, with_memory_kills
 from agent.tasks.restarts import InPlaceRestarts
 from agent.tasks.stop_sequence import StopSequence
@@ -65,11 +65,11 @@ _PAST_DRAINING = (events.Phase.STOPPING, events.Phase.CLEANING, events.Phase.DON
 class OtherTasks(TaskNetwork, Protocol):
     """The questions that a worker asks the supervisor about the node's other containers and its assignments."""
 
-    def partner(self, sidecar: types.Task, name: str) -> sidecars.Partner | None: ...
+    def find_partner(self, sidecar: types.Task, name: str) -> sidecars.Partner | None: ...
 
     def worker(self, task_id: str) -> TaskWorker | None: ...
 
-    def sidecars(self, task: types.Task) -> list[TaskWorker]: ...
+    def sidecars_of(self, task: types.Task) -> list[TaskWorker]: ...
 
     def has_pod_started(self, pod: str) -> bool: ...
 
@@ -104,7 +104,7 @@ class TaskWorker:
         self._host, self._backends, self._others = host, host.backends, others
         self._stop_sequence = StopSequence(self, host, rng)
         self._checks = TaskChecks(self, host, others, lambda: self.data.last_write)
-        self.data: DataReports = DataReports(self, host, self._post, self._checks.readiness)
+        self.data: TaskDataReporter = TaskDataReporter(self, host, self._post, self._checks.new_readiness_watcher)
         self._events: asyncio.Queue[Event] = asyncio.Queue()
         self._jobs: set[asyncio.Task[None]] = set()
         self._assigned_at = host.backends.clock.monotonic()
@@ -115,7 +115,7 @@ class TaskWorker:
         """Stores the managers' current version of the task, and posts an event if its desired state has changed."""
         desired_before = self.task.desired_state
         self._stop_sequence.handle_new_assignment(task, mirror.index)
-        self.data.note_assignment(task)
+        self.data.handle_new_assignment(task)
         self.task, self.spec = task, mirror.spec_of(task) or self.spec
         if task.desired_state == types.TASK_STATE_RUNNING:
             self._may_start.set()
@@ -125,7 +125,7 @@ class TaskWorker:
         self._networks |= {id_: mirror.networks[id_] for id_ in attached if id_ in mirror.networks}
         if desired_before != task.desired_state and desired_before and not self._stops_with_host:
             self._post(events.DesiredChanged(task.desired_state))
-        self.pod.review()
+        self.pod.post_if_changed()
 
     async def stop_with_host(self) -> None:
         """Stops the task as if the managers had asked for it, and waits until it has finished."""
@@ -139,9 +139,9 @@ class TaskWorker:
             self.is_assigned = False
             self._post(events.Unassigned())
 
-    def begin(self, found: ContainerState | None) -> None:
+    def post_first_event(self, found: ContainerState | None) -> None:
         """Posts the first event: the task is new, or an earlier agent process recorded it and left `found`."""
-        self.data.begin()
+        self.data.restore_from_record()
         if not self.status.state:
             self._post(events.Assigned(self.task.desired_state))
             return
@@ -149,7 +149,7 @@ class TaskWorker:
             self.data.has_upgrade or (self.spec and self.spec.task.pre_start)
         ) and self.status.state < types.TASK_STATE_STARTING:
             found = None  # it may be a step, or lack its snapshot
-        self.container.adopt(self._view(), found)
+        self.container.adopt(self._container_view(), found)
         desired = self.task.desired_state or types.TASK_STATE_REMOVE
         phase = found.phase if found is not None else None
         has_health, is_probing = self.record.health is not None, self.status.health == types.HEALTH_STATE_STARTING
@@ -180,7 +180,7 @@ class TaskWorker:
     def grace_period(self) -> float:
         return stopping.grace_period(self._container_spec)
 
-    def _view(self, status: types.TaskStatus | None = None) -> LocalContainer:
+    def _container_view(self, status: types.TaskStatus | None = None) -> LocalContainer:
         view = views.container_view(self.task, status or self.status, self.spec, self._networks)
         view.log_path = str(self.container.log_path)
         views.locate_volumes(view, self._placeholders, self._backends.volumes.path)
@@ -196,7 +196,7 @@ class TaskWorker:
                 event = await self._events.get()
                 for command in group_reports(self.machine.handle(event)):
                     await self._execute(command)
-                self._update_pod()
+                self._update_pod_readiness()
                 if self.machine.finished:
                     self.finished.set()
         finally:
@@ -209,13 +209,13 @@ class TaskWorker:
     async def _execute(self, command: Command | tuple[events.Report, ...]) -> None:
         match command:
             case tuple():
-                await self._report(command)
+                await self._record_and_send_status(command)
             case events.ReleaseRootfs():
-                await self._release()
+                await self._release_files()
                 await self._others.remove_shared_volumes()
             case events.Forget():
                 await self._others.remove_shared_volumes()
-                await self._forget()
+                await self._forget_task()
             case _:
                 await self._execute_in_background(command)
 
@@ -223,57 +223,57 @@ class TaskWorker:
         """Starts the job for a command that takes long. The job's result reaches the state machine as an event."""
         match command:
             case events.Prepare():
-                self._spawn(self._prepare, failures.prepare_failed_event)
+                self._start_job(self._prepare, failures.prepare_failed_event)
             case events.Start():
-                self._spawn(self._start, failures.start_failed_event)
+                self._start_job(self._start, failures.start_failed_event)
             case events.Restart():
                 await cancel_and_wait(*self._jobs)
-                self._spawn(partial(self._restart, command.outcome), failures.start_failed_event)
+                self._start_job(partial(self._restart, command.outcome), failures.start_failed_event)
             case events.WatchExit():
-                self._watch_run()
+                self._start_jobs_of_run()
             case events.WatchReadiness():
-                self._spawn(
+                self._start_job(
                     partial(self._checks.watch_readiness, was_running=command.was_running), failures.unhealthy_event
                 )
             case events.WatchHealth():
-                self._spawn(partial(self._watch_health, command.known_healthy), failures.unhealthy_event)
+                self._start_job(partial(self._watch_health, command.known_healthy), failures.unhealthy_event)
             case events.Drain():
-                self._spawn(self._drain, lambda _: events.Drained())
+                self._start_job(self._drain, lambda _: events.Drained())
             case events.Stop():
-                self._spawn(self._stop_sequence.stop_container, failures.lost_container_event)
+                self._start_job(self._stop_sequence.stop_container, failures.lost_container_event)
             case events.CleanUp():
                 await cancel_and_wait(*self._jobs)
-                self._spawn(self._clean_up, lambda _: events.CleanedUp())
+                self._start_job(self._clean_up, lambda _: events.CleanedUp())
 
-    def _watch_run(self) -> None:
+    def _start_jobs_of_run(self) -> None:
         """Starts the jobs that accompany one run of the container."""
-        self._spawn(self._watch_exit, failures.lost_container_event)
-        self._spawn(self._watch_partner, failures.unhealthy_event)
-        self._spawn(self._stop_sequence.kill_after_short_grace, failures.lost_container_event)
-        for job in (self._record_ports, self._record_project_files, *self.data.jobs()):
-            self._spawn(job, failures.unhealthy_event)
+        self._start_job(self._watch_exit, failures.lost_container_event)
+        self._start_job(self._watch_partner, failures.unhealthy_event)
+        self._start_job(self._stop_sequence.kill_after_short_grace, failures.lost_container_event)
+        for job in (self._record_open_ports, self._record_project_files, *self.data.background_jobs()):
+            self._start_job(job, failures.unhealthy_event)
 
-    async def _report(self, reports: tuple[events.Report, ...]) -> None:
+    async def _record_and_send_status(self, reports: tuple[events.Report, ...]) -> None:
         """Records the status after all these reports, then sends it to the managers."""
         begins_to_run = not self.status.HasField("running_since") and any(
             report.state == types.TASK_STATE_RUNNING for report in reports
         )
         if begins_to_run:
-            await self.data.look_for_additions()
+            await self.data.check_only_added_files()
         before = status = self.status
         for report in reports:
             status = next_status(status, report, self._backends.clock.wall(), self.task_id)
         if self._stops_with_host and status.state == types.TASK_STATE_SHUTDOWN:
             status.cause = types.TASK_CAUSE_HOST_RESTARTED
         if is_final(status.state):
-            await self.data.settle(status)
-        status = self.data.added_to(status)
+            await self.data.check_data_at_exit(status)
+        status = self.data.add_to_status(status)
         if begins_to_run:
             status.start_seconds = self._checks.seconds_since_start()
             self._host.counters.starts.observe(self._backends.clock.monotonic() - self._assigned_at)
         self.record = replace(self.record, status=status)
         if not is_final(status.state) and (not before.state or status.container.pid):  # no steps of the start
-            self.container.publish(self._view())
+            self.container.publish(self._container_view())
         try:
             if is_final(status.state) or must_save_change(before, status):
                 await self._save()
@@ -282,7 +282,7 @@ class TaskWorker:
             log.error("task %s: %s", self.task_id, error)
         self._host.sink.status(self.task_id, self.status, urgent=any(report.urgent for report in reports))
         if is_final(status.state):
-            self.container.publish(self._view())
+            self.container.publish(self._container_view())
 
     async def _prepare(self) -> None:
         if self.spec is None:
@@ -290,22 +290,24 @@ class TaskWorker:
 
         if self.task.desired_state == types.TASK_STATE_READY:  # the old task stops when this one is prepared
             await self._checks.routes.query_old_tasks(self.task.expected.route_checks)
-        task, find_partner = self.task, partial(self._others.partner, self.task)
+        task, find_partner = self.task, partial(self._others.find_partner, self.task)
         launch = TaskLaunch(task, self.spec, self._host, self._post, find_partner)
         specs = [step_spec(task.id, self.spec, step) for step in self.spec.task.pre_start]
         # Like a step, a plugin's mount must wait for the old task: it could take a disk from that task's node.
         # So must a sidecar, whose partner has no process until then.
         if await launch.create_plugin_volumes() or specs or task.partner_id:
-            steps = Steps(self.container, self._post, partial(self._before_step, launch), self._last_line)
+            steps = PreStartSteps(
+                self.container, self._post, partial(self._prepare_data_for_step, launch), self._last_log_line
+            )
             launches = [StepLaunch(task, spec, self._host, self._post, find_partner) for spec in specs]
             if task.pod_id and self._others.has_pod_started(task.pod_id):
                 launches = [step for step in launches if not step.has_existing_shared_volumes()]
             await steps.run(launches, launch, self._may_start)
         await self.container.create(launch)
-        self._note_exposed_ports(launch.image.config)
+        self._record_exposed_database_ports(launch.image.config)
         await self.data.watch_writes(launch)
         if self.data.has_upgrade or task.lease or task.HasField("snapshot_at"):
-            await self._before_start(launch, launch)
+            await self._snapshot_and_wait_for_old_task(launch, launch)
         if launch.spec.HasField("one_off"):
             self._post(events.PrepareProgress(AWAITS_CLIENT, urgent=True, cause=types.TASK_CAUSE_AWAITS_CLIENT))
             await self.client.wait()
@@ -315,19 +317,19 @@ class TaskWorker:
         self.record = replace(self.record, stop_signal=settings.stop_signal(container, image.config), health=check)
         self._post(events.Prepared(image.digest, check is not None, launch.notices, self._checks.has_readiness))
 
-    def _note_exposed_ports(self, image: ImageConfig) -> None:
+    def _record_exposed_database_ports(self, image: ImageConfig) -> None:
         """Adds the database ports that the image exposes to the status. The next report sends them to the managers."""
         status, exposed = deepcopy(self.status), exposed_ports(image.exposed)
         status.exposed_ports[:] = sorted(port for port in DATABASE_PORTS if (port, "tcp") in exposed)
         self.record = replace(self.record, status=status)
 
-    async def _before_step(self, main: TaskLaunch, step: TaskLaunch) -> None:
+    async def _prepare_data_for_step(self, main: TaskLaunch, step: TaskLaunch) -> None:
         await self.data.watch_writes(step)
-        await self._before_start(main, step)
+        await self._snapshot_and_wait_for_old_task(main, step)
 
-    async def _before_start(self, main: TaskLaunch, first: TaskLaunch) -> None:
+    async def _snapshot_and_wait_for_old_task(self, main: TaskLaunch, first: TaskLaunch) -> None:
         async def turn() -> None:
-            await wait_for_turn(self._post, self._may_start)
+            await wait_for_old_task(self._post, self._may_start)
             await self._others.wait_for_old_writers(self.task)
             await self._wait_for_lease()
 
@@ -349,36 +351,38 @@ class TaskWorker:
             await self._host.leases.admit_task(self.task_id)
         async with self._host.starts:
             self._post(events.Started(await self.container.start()))
-            self._checks.note_start()
+            self._checks.record_start_time()
 
     async def _restart(self, outcome: events.Report) -> None:
         assert self.spec is not None
-        exited = self._view(next_status(self.status, outcome, self._backends.clock.wall(), self.task_id))
-        self.data.note_restart()
-        pid = await self._restarts.run(self.task, self.spec, self.status, exited, self._checks.started_at)
-        self._checks.note_start()
+        exited = self._container_view(next_status(self.status, outcome, self._backends.clock.wall(), self.task_id))
+        self.data.prepare_for_restart()
+        pid = await self._restarts.restart_unless_leader_responds(
+            self.task, self.spec, self.status, exited, self._checks.started_at
+        )
+        self._checks.record_start_time()
         self._stop_sequence.reset_after_restart()
         self._post(events.Started(pid) if pid else events.NotRestarted())
 
     async def _watch_exit(self) -> None:
         state = await self.container.wait()
         await self.report_memory_kills(at_least=int(state.out_of_memory))
-        last_line = await self._last_line() if state.exit_code else ""
+        last_line = await self._last_log_line() if state.exit_code else ""
         exit_code = state.exit_code if state.exit_code is not None else -1
         is_guarded = exit_code == KILLED and guard.has_expired(self._backends.directories.run, self.task_id)
         reason = (OWN_LEASE_EXPIRED if self.task.lease else LEASE_EXPIRED) if is_guarded else state.reason
         by_host = is_guarded or (bool(reason) and not state.out_of_memory)  # see `ContainerState.reason`
         has_failed = exit_code != 0 or self.machine.phase is events.Phase.STOPPING  # it was unhealthy
-        again = self._restarts.applies(self.task, self.spec, has_failed=has_failed)
+        again = self._restarts.may_restart(self.task, self.spec, has_failed=has_failed)
         self._post(events.Exited(exit_code, last_line, state.out_of_memory, reason, state.before_boot, by_host, again))
 
     async def report_memory_kills(self, at_least: int = 0) -> None:
         count = self._restarts.memory_kills + max(await self._backends.runtime.memory_kills(self.task_id), at_least)
         if (new := count - self.status.memory_kills.count) > 0:
             self._host.counters.oom_kills[self.service] += new
-            await self.note(with_memory_kills(self.status, count, self._backends.clock.wall()))
+            await self.update_status(with_memory_kills(self.status, count, self._backends.clock.wall()))
 
-    async def _last_line(self) -> str:
+    async def _last_log_line(self) -> str:
         try:
             masks = Masks.load(self._backends.directories.files / self.task_id)
             return await self._host.last_line(self.container.log_path, masks.hide)
@@ -390,18 +394,18 @@ class TaskWorker:
         assert self.record.health is not None
         await self._checks.watch_health(self.record.health, self._post, known_healthy=known_healthy)
 
-    async def _record_ports(self) -> None:
+    async def _record_open_ports(self) -> None:
         if not self.task.attachments:
             return
         await self.until_running()
-        async for ports in self._checks.readiness().survey():
+        async for ports in self._checks.new_readiness_watcher().watch_open_ports():
             if self.machine.phase is events.Phase.RUNNING:
                 status = deepcopy(self.status)
                 if not status.open_ports:
                     status.start_seconds = self._checks.seconds_since_start()
                 status.open_ports[:] = ports
-                await self.note(status)
-                self.data.note_ports()
+                await self.update_status(status)
+                self.data.review_writes()
 
     async def until_running(self) -> None:
         """Waits until the status says that the task runs, or has ended."""
@@ -409,13 +413,13 @@ class TaskWorker:
 
     async def _record_project_files(self) -> None:
         await self._has_project_paths.wait()
-        async for files in project_files(self.container, self._backends, lambda: self.task.project_paths):
+        async for files in watch_written_project_files(self.container, self._backends, lambda: self.task.project_paths):
             if files != self.status.project_files:
                 status = deepcopy(self.status)
                 status.project_files[:] = files
-                await self.note(status)
+                await self.update_status(status)
 
-    async def note(self, status: types.TaskStatus, *, urgent: bool = False) -> None:
+    async def update_status(self, status: types.TaskStatus, *, urgent: bool = False) -> None:
         """Sends and saves a status whose task state is unchanged. The state machine is not involved."""
         self.record = replace(self.record, status=status)
         self._host.sink.status(self.task_id, status, urgent=urgent)
@@ -440,21 +444,21 @@ class TaskWorker:
         It retries after any exception, because other tasks may get this one's addresses as soon as it has finished."""
         if not is_final(self.status.state):  # otherwise the managers have freed its addresses already
             await self._wait_for_sidecars()
-        await self.data.conclude_upgrade()
+        await self.data.compare_and_restore_data()
         await self.container.retry("its clean-up failed", self.container.clean_up, Exception)
         self._post(events.CleanedUp())
 
-    async def _release(self) -> None:
+    async def _release_files(self) -> None:
         try:
             await self.data.keep_anonymous_data()
             await self.container.release()
         except (SwarmError, OSError) as error:
             log.warning("task %s: some of its files stay until the agent's next start: %s", self.task_id, error)
 
-    async def _forget(self) -> None:
+    async def _forget_task(self) -> None:
         if self.container.state is not State.IDLE:  # an earlier agent process reported its exit and was killed
             await self.container.retry("its clean-up failed", self.container.clean_up, Exception)
-            await self._release()
+            await self._release_files()
         if self.task.service_id:  # unknown if only the task's record was left
             description = views.log_description(self.task, self.status, self.container.view)
             await self._backends.log_archive.add(self.container.log_path, description)
@@ -476,17 +480,17 @@ class TaskWorker:
         return sidecars.Partner(self.task_id, 0 if is_early else self.status.container.pid, self.task)
 
     def _sidecar_problem(self) -> str:
-        workers = self._others.sidecars(self.task) if self.task.sidecars else ()
+        workers = self._others.sidecars_of(self.task) if self.task.sidecars else ()
         return sidecar_problem(self.task, ((worker.task, worker.status) for worker in workers))
 
-    def _update_pod(self) -> None:
+    def _update_pod_readiness(self) -> None:
         if self.machine.phase in _PAST_DRAINING:
             self.drained.set()
         elif self.machine.phase is events.Phase.RUNNING and not self.pod.has_begun:
             check = self._container_spec.readiness
             self.pod.resume(is_ready=cause_of(self.status) != types.TASK_CAUSE_NOT_READY, is_checked=has_check(check))
         if (partner := self._others.worker(self.task.partner_id)) is not None:
-            partner.pod.review()
+            partner.pod.post_if_changed()
 
     async def _watch_partner(self) -> None:
         if self.spec is None or not (name := partner_of(self.spec.task)):
@@ -494,7 +498,7 @@ class TaskWorker:
         if not self.task.partner_id and (joined := sidecars.recorded_partner(self.task_id, self._backends.directories)):
             status = deepcopy(self.status)
             status.partner_id = joined.id  # so that the managers can make a pod of the two
-            await self.note(status)
+            await self.update_status(status)
         await sidecars.wait_for_partner_exit(self.task_id, self._backends.directories)
         if self.task.partner_id:
             self._post(events.DesiredChanged(types.TASK_STATE_SHUTDOWN))
@@ -506,7 +510,7 @@ class TaskWorker:
 
         So the sidecars keep their network while they stop, and a successor that starts after this task finds the whole
         pod gone."""
-        for sidecar in self._others.sidecars(self.task):
+        for sidecar in self._others.sidecars_of(self.task):
             with suppress(TimeoutError):
                 if sidecar.status.container.pid:
                     await asyncio.wait_for(sidecar.finished.wait(), sidecar.grace_period + SIDECAR_MARGIN)
@@ -543,7 +547,7 @@ class TaskWorker:
 
     # ------------------------------------------------------------------------------------------------------ jobs
 
-    def _spawn(self, job: Callable[[], Awaitable[None]], failed: Callable[[SwarmError], Event]) -> None:
+    def _start_job(self, job: Callable[[], Awaitable[None]], failed: Callable[[SwarmError], Event]) -> None:
         """Runs a job in the background. If it fails, `failed` turns the error into an event.
 
         Each job has its own `failed`, because the phase does not show which of the jobs failed."""

@@ -37,8 +37,8 @@ from agent.containers.launch import Launch
 from agent.containers.writes import WatchedMount, WriteWatch
 from agent.host.file_systems import Storage, storage_of
 from agent.images.interface import ImageConfig
-from agent.tasks.anonymous import AnonymousVolumes, TaskFacts
-from agent.tasks.inheritance import keepable_volumes, mounted_name
+from agent.tasks.anonymous import AnonymousVolumeScanner, TaskFacts
+from agent.tasks.inheritance import current_volume_name, keepable_volumes
 
 QUICK_START = 1.0  # seconds; a task that is ready by then needs no watch of its start
 
@@ -52,33 +52,37 @@ class _DataMount:
     name: str = ""  # of a named volume; `is_volume` is for anonymous ones
 
 
-class TaskWrites:
+class TaskWriteWatcher:
     """Watches and records where one task and its `pre_start` steps write data."""
 
     def __init__(
-        self, container: Container, backends: Backends, anonymous: AnonymousVolumes, facts: Callable[[], TaskFacts]
+        self,
+        container: Container,
+        backends: Backends,
+        anonymous: AnonymousVolumeScanner,
+        facts: Callable[[], TaskFacts],
     ) -> None:
         self._container, self._backends, self._anonymous, self._facts = container, backends, anonymous, facts
         stamp = backends.directories.etc(container.id, container.owner) / ".watched"
-        self._watch = WriteWatch(backends.mount_watcher, stamp, self._note_change)
+        self._watch = WriteWatch(backends.mount_watcher, stamp, self._record_change)
         self._directories, self._volumes = set[str](), set[str]()
         self._without_data = set[str]()  # changed directories that count only for a database
         self._shared, self._named = set[str](), set[str]()
         self._shared_without_data = set[str]()  # directories on file servers that count only for a database
         self._mounts: dict[WatchedMount, set[_DataMount]] = {}
         self._is_watching = False  # the current run
-        self._has_news = asyncio.Event()
-        self.last_write = -inf  # of data, while `watch_start` runs; by the monotonic clock
+        self._report_requested = asyncio.Event()
+        self.last_write = -inf  # of data, while `track_last_write_until_ready` runs; by the monotonic clock
 
-    def recall(self, status: types.TaskStatus) -> None:
+    def restore_from_status(self, status: types.TaskStatus) -> None:
         """Restores the writes that an earlier agent process recorded in `status`."""
         self._directories.update(status.changed_directories)
         self._shared.update(status.network_directories)
         self._named.update(status.written_volumes)
 
-    def added_to(self, status: types.TaskStatus) -> types.TaskStatus:
+    def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
         status = deepcopy(status)
-        if self._has_unreported() and self._facts().is_database:
+        if self._has_database_only_directories() and self._facts().is_database:
             self._directories |= self._without_data
             self._shared |= self._shared_without_data
         status.changed_directories[:] = sorted(self._directories)
@@ -86,31 +90,34 @@ class TaskWrites:
         status.written_volumes[:] = sorted(self._named)
         return status
 
-    async def begin(self, launch: Launch) -> None:
+    async def start_watching(self, launch: Launch) -> None:
         """Starts to watch the data mounts for writes.
 
         Call this when a step or the container has been created, and before it starts."""
-        if mounts := [*self._data_mounts(launch, launch.image.config), *self._undeclared_volumes(launch)]:
+        if mounts := [*self._data_mounts(launch, launch.image.config), *self._volumes_that_replicas_may_share(launch)]:
             pid = await self._current_pid()
             async for place, _ in self._mounts_to_watch(mounts):
                 await self._watch.add(place, pid)
         self._is_watching = True
 
-    async def resume(self, launch: Callable[[], Launch]) -> None:
-        """Watches a run that `begin` has not seen: after a restart of the agent, or a restart in place."""
+    async def resume_watching(self, launch: Callable[[], Launch]) -> None:
+        """Watches a run that `start_watching` has not seen: after a restart of the agent, or a restart in place."""
         if self._is_watching:
             return
         view = self._container.view
         with suppress(SwarmError, OSError):  # then only the spec's mounts are known
             view = await self._container.inspect()
-        if mounts := [*self._data_mounts(launch(), settings.image_config(view)), *self._undeclared_volumes(launch())]:
+        if mounts := [
+            *self._data_mounts(launch(), settings.image_config(view)),
+            *self._volumes_that_replicas_may_share(launch()),
+        ]:
             pid, seen_until = await self._current_pid(), self._watch.seen_until()
             async for place, mount in self._mounts_to_watch(mounts):
                 since = seen_until or await self._first_use_time(mount) or view.created_at.seconds
                 await self._watch.add(place, pid, since)
         self._is_watching = True
 
-    async def watch_start(self, launch: Launch, until_ready: Callable[[], Awaitable[None]]) -> None:
+    async def track_last_write_until_ready(self, launch: Launch, until_ready: Callable[[], Awaitable[None]]) -> None:
         """Keeps `last_write` current until the task is ready. Writes of other containers to its mounts are ignored."""
 
         def note(_: WatchedMount, is_data: bool) -> bool:
@@ -136,7 +143,7 @@ class TaskWrites:
             if not mount.read_only and exists(path := self._backends.volumes.path(mount.source)):
                 yield _DataMount(str(path / mount.volume.subpath), mount.target, name=mount.source)
 
-    def _undeclared_volumes(self, launch: Launch) -> list[_DataMount]:
+    def _volumes_that_replicas_may_share(self, launch: Launch) -> list[_DataMount]:
         """The local named volumes whose first write may decide where further replicas run."""
         facts, volumes = self._facts(), self._backends.volumes
         if (
@@ -152,29 +159,29 @@ class TaskWrites:
             if each.name not in self._named and volumes.is_directory(each.name)
         ]
 
-    def review(self) -> None:
+    def review_writes(self) -> None:
         """Re-evaluates the recorded writes. Call this when the `TaskFacts` have changed."""
-        self._anonymous.wake()
-        if self._has_unreported() and self._facts().is_database:
-            self._has_news.set()
+        self._anonymous.request_scan()
+        if self._has_database_only_directories() and self._facts().is_database:
+            self._report_requested.set()
 
-    def _has_unreported(self) -> bool:
+    def _has_database_only_directories(self) -> bool:
         """Whether there are directories to report if the task turns out to be a database."""
         return bool(self._without_data - self._directories or self._shared_without_data - self._shared)
 
-    def restart(self) -> None:
+    def prepare_for_restart(self) -> None:
         """Notes that the next container needs a new watch. Call this when the container has exited, and will start again."""
         self._is_watching = False
 
-    async def report(self, send: Callable[[], Awaitable[None]]) -> None:
+    async def report_changes(self, send: Callable[[], Awaitable[None]]) -> None:
         """Calls `send` whenever there is more to report, until it is cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch.run())
-            while await self._has_news.wait():
-                self._has_news.clear()
+            while await self._report_requested.wait():
+                self._report_requested.clear()
                 await send()
 
-    async def settle(self) -> None:
+    async def check_writes_at_exit(self) -> None:
         """Checks the task's writes a last time. Call this when the task has ended, while it still has its volumes."""
         await self._watch.settle()
 
@@ -189,7 +196,7 @@ class TaskWrites:
                 yield _DataMount(mount.source, mount.target, holds_data=mount in with_data)
         is_kept = facts.spec is not None and keeps_anonymous_volumes(facts.spec)
         for volume in keepable_volumes(launch.id, settings.volumes_of(launch.id, container, image) if is_kept else ()):
-            if not volume.read_only and (name := mounted_name(facts.task, volume, volumes)):
+            if not volume.read_only and (name := current_volume_name(facts.task, volume, volumes)):
                 yield _DataMount(str(volumes.path(name) / volume.options.subpath), volume.target, is_volume=True)
 
     async def _mounts_to_watch(self, mounts: list[_DataMount]) -> AsyncIterator[tuple[WatchedMount, _DataMount]]:
@@ -204,7 +211,7 @@ class TaskWrites:
                 continue
             if storage.is_shared and mount.holds_data and mount.source not in self._shared:
                 self._shared.add(mount.source)
-                self._has_news.set()
+                self._report_requested.set()
             elif storage.is_shared and not (mount.is_volume or mount.name):
                 self._shared_without_data.add(mount.source)
             if storage.local:
@@ -225,12 +232,12 @@ class TaskWrites:
         paths = ExpectedPaths.of(self._backends.directories)
         return None if mount.is_volume or mount.name else await asyncio.to_thread(paths.first_use, Path(mount.source))
 
-    def _note_change(self, place: WatchedMount, is_data: bool) -> bool:
+    def _record_change(self, place: WatchedMount, is_data: bool) -> bool:
         """Notes a changed file, and returns whether the watch of that place may end."""
         mounts = self._mounts[place]
         if named := {each.name for each in mounts} - {""}:
             self._named |= named
-            self._has_news.set()
+            self._report_requested.set()
             return True
         if not (is_data or self._facts().is_database):
             self._without_data.update(each.source for each in mounts if not each.is_volume)
@@ -238,7 +245,7 @@ class TaskWrites:
         for mount in mounts:
             if not mount.is_volume:
                 self._directories.add(mount.source)
-                self._has_news.set()
-            elif self._anonymous.note_write(mount.target):
+                self._report_requested.set()
+            elif self._anonymous.request_scan_after_write(mount.target):
                 self._volumes.add(mount.target)
         return all(each.target in self._volumes for each in mounts if each.is_volume)

@@ -500,7 +500,7 @@ class Sink:
 
 
 class AllNetworks:
-    async def holds(self, network_ids: frozenset[str], timeout: float) -> None:
+    async def wait_for_networks(self, network_ids: frozenset[str], timeout: float) -> None:
         pass
 
 

@@ -20,7 +20,7 @@ class Membership:
         self.error, self.kind = error, kind
         self.received: list[list[str]] = []
         self.held: list[frozenset[str]] = []
-        asking.begin(self.on_request, self.holds)
+        asking.begin(self.on_request, self.wait_for_networks)
 
     def on_request(self) -> None:
         self.received.append([request.container_id for request in self.asking.requests()])
@@ -32,7 +32,7 @@ class Membership:
             for request in self.asking.requests()
         )
 
-    async def holds(self, networks: frozenset[str], timeout: float) -> None:
+    async def wait_for_networks(self, networks: frozenset[str], timeout: float) -> None:
         self.held.append(networks)
 
 
@@ -75,7 +75,7 @@ async def test_what_managers_would_refuse_is_not_asked() -> None:
 
 async def test_without_an_answer_the_container_does_not_wait_for_ever() -> None:
     asking = SwarmAttachments(dict, timeout=0.01)
-    asking.begin(lambda: None, Membership(SwarmAttachments(dict)).holds)
+    asking.begin(lambda: None, Membership(SwarmAttachments(dict)).wait_for_networks)
     with pytest.raises(Unavailable, match="no address within"):
         await asking.obtain("c1", "front", ["web"])
     assert not asking.requests()
@@ -85,7 +85,7 @@ async def test_a_host_in_no_swarm_knows_no_network_of_it() -> None:
     asking = SwarmAttachments(dict)
     with pytest.raises(NotFound, match="network front not found"):
         await asking.obtain("c1", "front", ["web"])
-    asking.begin(lambda: None, Membership(SwarmAttachments(dict)).holds)
+    asking.begin(lambda: None, Membership(SwarmAttachments(dict)).wait_for_networks)
     waiting = asyncio.create_task(asking.obtain("c1", "front", ["web"]))
     await idle()
     asking.end()

@@ -221,7 +221,7 @@ async def test_an_index_counts_as_applied_once_its_view_is() -> None:
     applier.submit(mirror.revision, mirror.index, lambda: mirror.network_view(ME))
     assert applied.get_nowait() == 5  # nothing to program: at once
     assert len(plane.views) == 1
-    await applier.holds(frozenset({"net"}), 1.0)
+    await applier.wait_for_networks(frozenset({"net"}), 1.0)
     running.cancel()
 
 
@@ -326,7 +326,7 @@ async def test_a_task_of_a_network_that_cannot_be_set_up_says_why() -> None:
     mirror.receive(assignments(4, NETWORK, complete=True))
     applier.submit(mirror.revision, mirror.index, lambda: mirror.network_view(ME))
     with pytest.raises(Unavailable, match="nft says no"):
-        await applier.holds(frozenset({"net"}), 0.2)
+        await applier.wait_for_networks(frozenset({"net"}), 0.2)
     running.cancel()
 
 
@@ -346,11 +346,11 @@ async def test_a_network_that_is_just_being_removed_does_not_count_as_there() ->
     applier = NetworkApplier(Plane(), random.Random(1), lambda _: None)
     running = asyncio.create_task(applier.run())
     applier.submit(1, 4, lambda: with_network)
-    await applier.holds(frozenset({"net"}), 5.0)
+    await applier.wait_for_networks(frozenset({"net"}), 5.0)
     applier.submit(2, 5, lambda: without_network)
     await removing.wait()
     applier.submit(3, 6, lambda: with_network)
-    held = asyncio.create_task(applier.holds(frozenset({"net"}), 5.0))
+    held = asyncio.create_task(applier.wait_for_networks(frozenset({"net"}), 5.0))
     await idle()
     assert not held.done()
     removed.set()
@@ -377,10 +377,10 @@ async def test_a_network_that_may_have_been_removed_does_not_count_as_there() ->
     applier = NetworkApplier(Plane(), random.Random(1), lambda _: None)
     running = asyncio.create_task(applier.run())
     applier.submit(1, 4, lambda: with_network)
-    await applier.holds(frozenset({"net"}), 5.0)
+    await applier.wait_for_networks(frozenset({"net"}), 5.0)
     applier.submit(2, 5, lambda: without_network)
     await coming_back.wait()
-    held = asyncio.create_task(applier.holds(frozenset({"net"}), 5.0))
+    held = asyncio.create_task(applier.wait_for_networks(frozenset({"net"}), 5.0))
     await idle()
     assert not held.done()
     back.set()

@@ -134,7 +134,7 @@ async def test_the_files_stay_in_any_doubt(
             (await agents.start()).apply(world())
         case "ready":
             await agents.host.sink.until("t1", RUNNING)
-            agents.host.clock.advance(data.EARLY + 1)
+            agents.host.clock.advance(data.MAX_AGE_FOR_COMPARISON + 1)
         case "edited snapshot":
             (volumes.path(SNAPSHOT) / "more").touch()
     assert await outcome(agents) == types.DATA_OUTCOME_CHANGED and contents(rows) == ["confirmed", "old"]

@@ -9,7 +9,7 @@ from swarm.v1.dispatcher_pb2 import Endpoint
 
 from agent.containers.settings import HealthCheck, readiness_check
 from agent.runtime.interface import ExecResult
-from agent.tasks.writes import TaskWrites
+from agent.tasks.writes import TaskWriteWatcher
 from tests.support.agents.readiness import CHECKED, Program
 from tests.support.waiting import until
 
@@ -26,7 +26,7 @@ async def test_the_timeout_counts_from_the_last_write_up_to_ten_timeouts(
     async with Program(tmp_path, expected={"ports": [80], "has_deadline": True}) as program:
         clock, began = program.host.clock, program.host.clock.monotonic()
         written = property(lambda _: min(clock.monotonic(), began + last_write), lambda *_: None)
-        monkeypatch.setattr(TaskWrites, "last_write", written, raising=False)
+        monkeypatch.setattr(TaskWriteWatcher, "last_write", written, raising=False)
         await program.start_agent()
         status = await program.status(lambda status: status.state == FAILED)
         assert seconds <= round(seconds_of(status.at) - program.began) <= seconds + 3

@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 from agent.host.file_systems import Storage
 from agent.images.interface import ImageConfig
 from agent.tasks.anonymous import TaskFacts
-from agent.tasks.writes import TaskWrites
+from agent.tasks.writes import TaskWriteWatcher
 
 
 async def test_a_directory_of_logs_on_a_file_server_is_reported_once_the_task_turns_out_to_be_a_database(
@@ -21,11 +21,11 @@ async def test_a_directory_of_logs_on_a_file_server_is_reported_once_the_task_tu
     launch.spec.container.mounts.add(type=types.MOUNT_TYPE_BIND, source="/nfs/kafka", target="/tmp/logs")
     backends.runtime.state, backends.directories.etc.return_value = AsyncMock(return_value=None), Path("/nonexistent")
     is_database = False
-    writes = TaskWrites(
+    writes = TaskWriteWatcher(
         MagicMock(), backends, MagicMock(), lambda: TaskFacts(types.Task(), None, is_database, True, False)
     )
 
-    await writes.begin(launch)
-    assert not writes.added_to(types.TaskStatus()).network_directories
+    await writes.start_watching(launch)
+    assert not writes.add_to_status(types.TaskStatus()).network_directories
     is_database = True
-    assert writes.added_to(types.TaskStatus()).network_directories == ["/nfs/kafka"]
+    assert writes.add_to_status(types.TaskStatus()).network_directories == ["/nfs/kafka"]

@@ -18,7 +18,7 @@ from swarm.specs.storage.writers import data_directories, image_volume, is_data_
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import AnonymousVolume
 
-from agent.tasks.inheritance import inherited_by
+from agent.tasks.inheritance import inherited_volumes_by_target
 from agent.tasks.readiness import is_start_timeout_over
 from tests.support.simulations.volumes.hosts import Files, Host
 from tests.support.simulations.volumes.ordinary.ledger import Slot
@@ -60,7 +60,7 @@ class Container:
             if may_hold_data(image_volume(path)):
                 has_image_files = self.program.paths[path] is Storage.IMAGE_FILES
                 self.volumes[path] = AnonymousVolume(target=path, has_image_files=has_image_files)
-        for path, each in inherited_by(self.task).items():
+        for path, each in inherited_volumes_by_target(self.task).items():
             self._inherit(path, each)
 
     def __str__(self) -> str:
