@@ -6,6 +6,7 @@ Begin with `machine`, which has the lifecycle of one task. Then read `worker`, w
 * `worker` carries out the commands for one task, and `supervisor` keeps one worker for each assigned task.
 * `failures` turns the errors of a worker's jobs into events.
 * `restarts` starts a crashed task again while no leader is reachable.
+* `checks` runs a task's health check, and starts `readiness`.
 * `readiness` waits until a task can take requests; `ports` decides which ports it must open, and `route_checks`
   compares its responses with the old task's.
 * `closed_ports` finds running tasks that do not listen on their ports.
@@ -14,12 +15,16 @@ Begin with `machine`, which has the lifecycle of one task. Then read `worker`, w
 * `pre_start` runs a task's steps before its start.
 * `stop_sequence` stops a task; `pre_stop` runs its hook and drains its connections before the stop signal.
 * `one_off` holds back the start of a one-off task until its client has attached.
+* `project_files` finds data that a task writes where its Compose file wanted the project directory.
 * `data_reports` puts what `writes`, `snapshots`, `data` and `anonymous` find out into a task's status.
-* `data` finds out what the new version of a database does to its data.
+* `writes` finds out where a task writes data. `snapshots` takes volume snapshots before a new version starts.
+* `data` finds out what the new version of a database does to its data, and may restore its volume snapshots.
 * `anonymous` keeps what a task writes to anonymous volumes, and `inheritance` gives them to the next task of its slot.
 * `team_limits` applies the teams' size limits to volumes, and reports which limits their services have reached.
 * `views`: how a task appears to the node's clients and in the archive of logs.
-* `records`: what a restarted agent must know. `host`: the dependencies.
+* `records`: what a restarted agent must know. `host`: the parts of the node that a worker uses.
 
-It starts and stops containers only through `agent.containers`, and does not import `agent.standalone`.
+The *mirror* is the node's copy of what the managers have assigned to it.
+
+This package starts and stops containers only through `agent.containers`, and does not import `agent.standalone`.
 """

@@ -1,12 +1,13 @@
 """Keeps what a task writes to its anonymous volumes, such as a `VOLUME` of its image.
 
-A new volume is named `anonymous.TASK.N`, and is removed with the task. When the volume has data, the node gives it a
-lasting name. A rename does not disturb the container's mount. From then on the volume behaves like a named one, and the
-task's status lists it. The status also says whether the data was written before or after the task was ready. The
-managers use that to decide whether the slot's next task inherits the volume (`Task.inherited`) in place of a new one.
+A new volume is *temporary*: it is named `anonymous.TASK.N`, and is removed with the task. When the volume has data, the
+node gives it a *lasting name*, which names the service and slot. A rename does not disturb the container's mount. From then
+on the volume behaves like a named one, and the task's status lists it. The status also says whether the data was written
+before or after the task was ready. The managers use that to decide whether the slot's next task inherits the volume
+(`Task.inherited`) in place of a new one.
 
-If the image has files at the path, each task starts with those files. The node then sets a written volume aside under
-another name when its task has stopped.
+If the image has files at the path, each task starts with those files, and inherits nothing. When such a task has stopped,
+the node renames a written volume to a name with a timestamp. Only a rollback uses that volume again.
 
 All names follow from the task and the path. So the node can repeat a scan at any time, also after a power cut.
 """
@@ -49,7 +50,7 @@ from agent.tasks.inheritance import (
 log = logging.getLogger(__name__)
 
 WRITES_LABEL = "swarm.writes"  # `AnonymousVolume.writes`, for a successor that got its assignment before the last write
-FIRST_PAUSE, LONGEST_PAUSE = 1.0, 300.0  # seconds between two looks, for writes that the kernel has not reported
+FIRST_PAUSE, LONGEST_PAUSE = 1.0, 300.0  # seconds between two scans, for writes that the kernel has not reported
 AT_START, OF_REPLICAS, LASTING = (
     AnonymousVolume.WRITES_AT_START,
     AnonymousVolume.WRITES_OF_REPLICAS,
@@ -59,13 +60,13 @@ AT_START, OF_REPLICAS, LASTING = (
 
 @dataclass(frozen=True)
 class TaskFacts:
-    """The current facts about a task that a scan of its volumes needs."""
+    """What the search for a task's written data must know about the task now."""
 
     task: types.Task
     spec: types.ServiceSpec | None
     is_database: bool
     has_started: bool
-    has_check: bool
+    has_check: bool  # a health check or a readiness check
 
 
 @dataclass(frozen=True)
@@ -74,7 +75,7 @@ class _TemporaryVolume:
 
     name: str
     has_image_files: bool
-    is_from_earlier_task: bool = False  # so it has the writes of an earlier task
+    is_from_earlier_task: bool = False  # a rollback has brought it back, with that task's writes
 
 
 class AnonymousVolumeScanner:
@@ -83,19 +84,18 @@ class AnonymousVolumeScanner:
     def __init__(self, container: Container, backends: Backends, facts: Callable[[], TaskFacts]) -> None:
         self._container, self._backends, self._store, self._facts = container, backends, backends.volumes, facts
         self._temporary: dict[str, _TemporaryVolume] = {}  # by target
-        self._reported: dict[str, AnonymousVolume] = {}  # the same
-        self._certain_writes: dict[
-            str, AnonymousVolume.Writes.ValueType
-        ] = {}  # the same; without what may still change
+        self._reported: dict[str, AnonymousVolume] = {}  # by target; the status lists these
+        self._certain_writes: dict[str, AnonymousVolume.Writes.ValueType] = {}  # by target; no guesses
         self._ready_time: float | None = None
-        self._was_interchangeable = True  # at the last look
+        self._was_interchangeable = True  # at the last scan
         self._scan_lock = asyncio.Lock()
         self._scan_requested = asyncio.Event()
 
     def restore_from_status(self, status: types.TaskStatus) -> None:
         """Restores what an earlier agent process recorded in `status`.
 
-        If that process missed when the task became ready, no write is attributed to the task's start."""
+        If that process missed when the task became ready, all writes are treated as made after the start. So they are
+        kept."""
         for each in status.anonymous_volumes:
             self._reported.setdefault(each.target, deepcopy(each))
             if each.name:
@@ -117,13 +117,13 @@ class AnonymousVolumeScanner:
 
     @property
     def needs_ready_time(self) -> bool:
-        """Whether the time at which the task became ready is still unknown, and still matters for a volume."""
+        """Whether the time at which the task became ready is still unknown, and is needed to classify a volume's writes."""
         return self._ready_time is None and any(map(self._needs_more_scans, self._reported))
 
     def record_ready_time(self, *, is_ready: bool) -> None:
         """Records that the task has just opened a port or passed its check.
 
-        If `is_ready` is false, the task did neither in time. Then no write is attributed to the task's start."""
+        If `is_ready` is false, the task did neither in time. Then all its writes are treated as made after the start."""
         self._ready_time = file_time() if is_ready else 0.0
         self.request_scan()
 
@@ -147,7 +147,7 @@ class AnonymousVolumeScanner:
             began = clock.monotonic()
             try:
                 await self.scan()
-            except (OSError, SwarmError) as error:  # the look after its exit tries again
+            except (OSError, SwarmError) as error:  # the scan after its exit tries again
                 log.warning("task %s: its anonymous volumes cannot be examined: %s", self._container.id, error)
                 return
             took = clock.monotonic() - began
@@ -211,11 +211,13 @@ class AnonymousVolumeScanner:
         return found
 
     def _began_with_image_files(self, name: str) -> bool:
+        """Whether the volume has a file that is older than the volume itself, and so was copied from the image."""
         filled_at = self._store.created_at(name)
         files = (each.status for each in _nonempty_files(self._store.path(name)))
         return any(each.st_mtime < filled_at and each.st_ctime <= filled_at for each in files)
 
     def _has_written_data(self, facts: TaskFacts, target: str) -> bool:
+        """Whether a task has written a data file to the temporary volume at `target`. The image's own files are ignored."""
         own = self._temporary[target]
         if own.is_from_earlier_task:
             return exists(self._store.path(own.name))
@@ -255,6 +257,7 @@ class AnonymousVolumeScanner:
                 await store.change_on_disk(store.add_labels, name, {WRITES_LABEL: str(writes)})
 
     async def _rename_to_outlive_task(self, task: types.Task, target: str, own: _TemporaryVolume) -> None:
+        """Gives a temporary volume its lasting name, or a name with a timestamp if it began with the image's files."""
         store = self._store
         if own.has_image_files:
             # Not the current time: a host that returns late would replace what later tasks have written elsewhere.
@@ -277,6 +280,7 @@ class AnonymousVolumeScanner:
         return [self._store.labels(name).get(TARGET_LABEL, "") for name in names if belongs_to(task, name)]
 
     def _record_lasting_names(self, task: types.Task, *, has_stopped: bool) -> None:
+        """Records for each mount target which volume with a lasting name has its data: an inherited one, or the task's own."""
         store, known, inherited = self._store, self._reported, inherited_volumes_by_target(task)
 
         def name(target: str, name: str, *, is_unused: bool = False) -> None:

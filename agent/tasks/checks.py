@@ -1,4 +1,4 @@
-"""Watches the health and the readiness of one task, and computes its start timeout. `readiness` does the waiting."""
+"""Runs the health check of one task, and starts the wait for its readiness (`readiness`) with the right start timeout."""
 
 from collections.abc import Callable
 from functools import partial
@@ -65,6 +65,7 @@ class TaskChecks:
 
     @property
     def has_readiness(self) -> bool:
+        """Whether the task must open a port, pass a readiness check or wait for sidecars before it is ready."""
         is_awaited = bool(self._worker.task.sidecars or self._awaited_ports() or self._first_deployment_ports())
         return self._worker.spec is not None and (is_awaited or has_check(self._spec.task.container.readiness))
 
@@ -84,7 +85,7 @@ class TaskChecks:
                     and not await self.new_readiness_watcher().has_open_port()
                 ):
                     monitor = worker.container.health_monitor(check, known_healthy=False)
-                    continue  # failures count once it listens
+                    continue  # failed checks are ignored until it listens
             if monitor.state == types.HEALTH_STATE_UNHEALTHY:
                 post(events.BecameUnhealthy(result.summary))
                 return
@@ -93,6 +94,9 @@ class TaskChecks:
                 await self._wait_for_initial_delay(self._spec.task.container.health)
 
     async def watch_readiness(self, *, was_running: bool) -> None:
+        """Waits until the task is ready, and then posts each change of its readiness.
+
+        `was_running` says that the task was ready before the agent restarted, so the first wait is skipped."""
         worker, container = self._worker, self._spec.task.container
         check = settings.readiness_check(container)
         if not was_running:
@@ -145,6 +149,7 @@ class TaskChecks:
 
     @property
     def _is_database_without_timeout(self) -> bool:
+        """Whether the task is a starting database whose spec names no start timeout. Such a task may take any time."""
         is_set = self._spec.task.container.HasField("start_timeout")
         return self._is_starting and has_no_start_timeout(self._worker.task) and not is_set
 

@@ -1,7 +1,9 @@
 """Finds running tasks that do not listen where their routes or published ports lead.
 
-The node reports only these tasks, so healthy tasks cost the managers nothing. The managers decide what is a
-problem: only they know that a task of an earlier revision is reached at another port.
+The node reports only these tasks, so healthy tasks cost the managers nothing. The managers decide what is a problem: only
+they know that a task of an earlier revision is reached at another port.
+
+A *listener* is a listening TCP socket. The *mirror* is the node's copy of what the managers have assigned to it.
 """
 
 import asyncio
@@ -40,11 +42,13 @@ class ExpectedPorts:
         return is_routable and not closed_targets(listeners, self.published)
 
     def most_relevant_listeners(self, listeners: Sequence[types.Listener]) -> list[types.Listener]:
+        """The listeners that fit into a report. Those on routed and published ports come first."""
         ranked = sorted(listeners, key=lambda each: (each.port not in self.routed, each.port not in self.published))
         return ranked[:MAX_LISTENERS]
 
 
 def may_forward_ports(spec: types.ServiceSpec) -> bool:
+    """Whether a task may serve a port with firewall rules in place of a socket, so that a closed port proves nothing."""
     added = (name.upper().removeprefix("CAP_") for name in spec.task.container.capabilities_add)
     return spec.task.container.privileged or any(name in _MAY_FORWARD for name in added)
 

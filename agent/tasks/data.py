@@ -1,14 +1,15 @@
 """Finds out what the new version of a service does to its data.
 
-This applies to databases and to undeclared services. An undeclared service has data, but is not known to be either a
-database or an application.
+This applies to databases and to *undeclared* services. An undeclared service has data, but is not known to be either a
+database or an application. A *snapshot* here is a copy of a volume from before the new version started. A *fingerprint* is
+a checksum of the list of a directory's files, which shows whether any has changed.
 
-When a new version exits, its files are *unchanged*, *restored* from the snapshot, or stay *changed*. The node decides
-this before it reports the exit. So the managers only read the result, and a new leader has nothing to continue.
+When a new version exits, its files are *unchanged*, *restored* from the snapshot, or stay *changed*. The node decides this
+before it reports the exit. So the managers only read the result, and a new leader has nothing to continue.
 
-The node restores a snapshot only if the task cannot have confirmed a write to a client. That means that no data left
-its network namespace, no user entered it, and no other container had its volumes. Some of this evidence is only in
-memory. So after a restart of the agent or the host, the node reports the files as changed, and leaves them as they are.
+The node restores a snapshot only if the task cannot have confirmed a write to a client. That means that no data left its
+network namespace, no user entered it, and no other container had its volumes. Some of this evidence is only in memory. So
+after a restart of the agent or the host, the node reports the files as changed, and leaves them as they are.
 
 An undeclared service may also roll back if it has only added files. Another service of its release may be the one that
 fails, so the node compares the files repeatedly while the task runs.
@@ -44,13 +45,12 @@ log = logging.getLogger(__name__)
 
 MAX_AGE_FOR_COMPARISON = 60.0  # seconds; the exit of a task that ran longer is reported without a look at its files
 ADDITIONS_WATCH = 600.0  # seconds in which a running task can show that it has only added files
-MIN_PAUSE = 2.0  # seconds between two looks at that
+MIN_PAUSE = 2.0  # seconds between two of those checks
 type _Place = tuple[Path, str]  # a path of the host, and the target by which its files are judged
 
 
 class DataChangeTracker:
-    """Snapshots the data of one task before a new version starts, and later finds out whether that version changed
-    it."""
+    """Takes snapshots of one task's volumes before a new version starts, and later finds out whether it changed them."""
 
     def __init__(self, task: types.Task, container: Container, backends: Backends) -> None:
         self._task, self._container, self._backends, self._store = task, container, backends, backends.volumes
@@ -58,12 +58,13 @@ class DataChangeTracker:
         self._may_have_run = self._has_begun = self._has_compared = False
         self._fingerprints_before: dict[Path, str] = {}  # fingerprints; empty if there is nothing to compare
         self._snapshots: dict[str, str] = {}  # by volume
-        self._namespace: Path | None = None  # set if all clients must come through it
+        self._namespace: Path | None = None  # the task's network namespace, if all clients must come through it
         self._files_before: dict[_Place, Inventory] | None = None  # set while it may only have added files
         self._has_only_added = False
         self._snapshot_problem = ""
 
     def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
+        """Returns a copy of the status that says whether the task has only added files, and why a snapshot is missing."""
         status = deepcopy(status)
         status.has_only_added = self._has_only_added
         status.snapshot_problem = self._snapshot_problem or status.snapshot_problem
@@ -106,11 +107,11 @@ class DataChangeTracker:
     async def record_data_before_start(
         self, main: Launch, first: Launch, wait_for_old_task: Callable[[], Awaitable[None]]
     ) -> None:
-        """Takes the snapshots and fingerprints of the task's data before it starts.
+        """Takes the snapshots and fingerprints of the task's data before it starts. Raises SwarmError.
 
-        Call this when `first`, a step or `main`, has been created. Raises SwarmError.
-
-        The old task serves until `wait_for_old_task` is called."""
+        `main` is the task's own container, and `first` the one that runs next: a `pre_start` step, or `main`. Call this
+        when `first` has been created. The old task serves until this calls `wait_for_old_task`, which lets the managers
+        stop it."""
         if self._has_begun:
             return
         names = self._volumes_with_earlier_data(written_volumes(types.ServiceSpec(task=main.spec)))
@@ -151,6 +152,11 @@ class DataChangeTracker:
     async def _take_snapshots(
         self, snapshots: dict[str, str], wait_for_old_task: Callable[[], Awaitable[None]]
     ) -> None:
+        """Copies each volume to its snapshot's name, with the old task stopped and the volume's other users frozen at the
+        end.
+
+        A database does not start without its snapshots, so an error is raised. An undeclared service starts, and its status
+        reports the error."""
         from agent.volumes.upgrades import take_snapshots
 
         store, freezer, own = self._store, self._backends.freezer, self._task.id
@@ -210,16 +216,17 @@ class DataChangeTracker:
         self._files_before, self._has_only_added = None, False
 
     def will_compare_files(self, status: types.TaskStatus) -> bool:
-        """Whether `compare_and_restore_data` will compare the files, which may take long.
+        """Whether `compare_and_restore_data` will compare the files with their earlier state, which may take long.
 
-        If the task has exited, `status` must be its final status."""
+        It does if that state is known, and the task never ran or exited soon after its start. If the task has exited,
+        `status` must be its final status."""
         has_exited = status.state in (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED)
         is_early = has_exited and seconds_of(status.at) <= seconds_of(status.running_since) + MAX_AGE_FOR_COMPARISON
         has_evidence = bool(self._fingerprints_before) or self._files_before is not None
         return has_evidence and (is_early or not status.HasField("running_since"))
 
     async def compare_and_restore_data(self, status: types.TaskStatus) -> types.DataOutcome.ValueType:
-        """Finds out whether the task changed its data, and restores the snapshots if it may.
+        """Finds out whether the task changed its data, and restores the snapshots if no client can have seen the change.
 
         Call this when the task ends, while it still has its network. Further calls only repeat the result."""
         if not self._may_have_run:
@@ -256,11 +263,16 @@ class DataChangeTracker:
                 # Otherwise a failover would start the old version on a copy of the converted files.
                 await asyncio.gather(*map(self._store.swarm.catch_up, self._snapshots))
         except (OSError, SwarmError) as error:
-            log.warning("task %s: its data stays as it left it: %s", self._task.id, error)
+            log.warning(
+                "task %s: its data could not be compared or restored, and stays as the task left it: %s",
+                self._task.id,
+                error,
+            )
         self._files_before = None
         return self._outcome
 
     async def _may_restore_snapshots(self) -> bool:
+        """Whether the managers allow a restore, and the task cannot have confirmed a write to any client."""
         if not self._task.upgrade.restores or self._namespace is None or not self._is_only_volume_user():
             return False
         if guard.has_expired(self._backends.directories.run, self._task.id):
@@ -268,6 +280,7 @@ class DataChangeTracker:
         return not await has_sent_data(self._namespace)
 
     def _is_only_volume_user(self) -> bool:
+        """Whether no other container has had the volumes since their snapshots, and no user has entered this one."""
         own, store = self._task.id, self._store
         is_sole_user = all(
             store.sole_users.get(name) == own and {*store.users(name)} <= {own} for name in self._snapshots
@@ -288,6 +301,7 @@ async def _scan_files(places: Iterable[_Place]) -> tuple[dict[Path, str], dict[_
 
 
 async def _fingerprints(paths: Iterable[Path], known: Mapping[Path, str]) -> dict[Path, str]:
+    """The fingerprint of each path. Only those that are not `known` yet are computed."""
     from agent.volumes.upgrades import fingerprint
 
     return {path: known.get(path) or await fingerprint(path) for path in paths}
@@ -295,5 +309,5 @@ async def _fingerprints(paths: Iterable[Path], known: Mapping[Path, str]) -> dic
 
 def report_while_checking_files(status: types.TaskStatus) -> Report:
     """The report for a task that has exited, while the node still checks whether the task changed its files."""
-    message = "exited; its node checks its files"
+    message = "exited; its node checks whether it has changed its data"
     return Report(status.state, message, health=types.HEALTH_STATE_UNHEALTHY, cause=types.TASK_CAUSE_NOT_READY)

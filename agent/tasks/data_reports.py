@@ -1,7 +1,11 @@
 """Puts what the node knows of one task's data into that task's status.
 
-The facts come from `writes`, `anonymous`, `snapshots` and `data`. This module calls them in the right order, before the
-task starts, while it runs and when it has ended. The worker says when those moments have come, and sends the status.
+The facts come from the modules `writes`, `anonymous`, `snapshots` and `data`. This module calls them in the right order,
+before the task starts, while it runs and when it has ended. The worker says when those moments have come, and sends the
+status.
+
+A *snapshot* here is a copy of a volume from before a new version started. An *upgrade* is the start of a new version on the
+data of a database, or of a service that may be one.
 """
 
 from collections.abc import Awaitable, Callable
@@ -80,7 +84,9 @@ class TaskDataReporter:
                 self._upgrade.resume_after_agent_restart(worker.spec, worker.status)
 
     def handle_new_assignment(self, task: types.Task) -> None:
-        """Rescans the anonymous volumes if `is_interchangeable` changes. Call this before the worker stores `task`."""
+        """Rescans the anonymous volumes if the task becomes one of several interchangeable replicas, or stops being one.
+
+        Call this before the worker stores `task`."""
         if task.is_interchangeable != self._worker.task.is_interchangeable:
             self._anonymous.request_scan()
 
@@ -110,10 +116,11 @@ class TaskDataReporter:
         await self._writes.start_watching(launch)
 
     async def take_snapshots(self, main: TaskLaunch, first: TaskLaunch, wait_for_old_task: WaitForOldTask) -> None:
-        """Takes the snapshots and fingerprints that the managers ask for, and waits until the old task has stopped.
+        """Takes the volume snapshots and file fingerprints that the managers ask for, and waits until the old task has
+        stopped.
 
-        `first` is the container that runs next: a `pre_start` step, or `main`. Call this when it has been created.
-        Raises SwarmError."""
+        `first` is the container that runs next: a `pre_start` step, or `main`. Call this when it has been created. Raises
+        SwarmError."""
         await self._snapshots.take_snapshots(self._worker.task, main.spec, wait_for_old_task)
         await (
             self._upgrade.record_data_before_start(main, first, wait_for_old_task)
@@ -146,7 +153,7 @@ class TaskDataReporter:
             await self._upgrade.check_only_added_files()
 
     def review_writes(self) -> None:
-        """Re-evaluates the task's writes. Call this when its open ports change: they may show that it is a database."""
+        """Classifies the task's writes again. Call this when its open ports change: they may show that it is a database."""
         self._writes.review_writes()
 
     def prepare_for_restart(self) -> None:
@@ -174,6 +181,7 @@ class TaskDataReporter:
             await worker.update_status(self._upgrade.add_to_status(worker.status), urgent=True)
 
     async def _track_last_write_until_ready(self) -> None:
+        """Watches the writes of a task whose start timeout can fail it, because each write of data restarts that timeout."""
         worker = self._worker
         is_timed = worker.task.expected.has_deadline or self.has_upgrade
         if worker.spec is not None and is_timed and not has_no_start_timeout(worker.task):
@@ -201,7 +209,9 @@ class TaskDataReporter:
     # ----------------------------------------------------------------------------------------------- after its end
 
     async def check_data_at_exit(self, final: types.TaskStatus) -> None:
-        """Checks the data a last time, and sets `final.data`. Call this before `final` becomes the worker's status."""
+        """Looks for the task's writes a last time, and stores in `final.data` what a new version did to the data.
+
+        Call this before `final` becomes the worker's status."""
         worker = self._worker
         if self._upgrade is not None:
             if self._upgrade.will_compare_files(final):  # meanwhile it must not outlive its monitor period
@@ -217,7 +227,9 @@ class TaskDataReporter:
             await self.keep_anonymous_data()
 
     async def compare_and_restore_data(self) -> None:
-        """Finds out what a new version did to its data. Call this before the task loses its network."""
+        """Finds out whether a new version changed its data, and restores its snapshots if that is safe.
+
+        Call this before the task loses its network."""
         if self._upgrade is not None:
             await self._upgrade.compare_and_restore_data(self._worker.status)
 

@@ -45,7 +45,8 @@ class Assigned:
 class Recovered:
     """An earlier agent process recorded this task. `found` is the phase of its container, if that exists.
 
-    It is also EXITED if the host restarted before the container started: both look the same."""
+    `found` is also EXITED if the host restarted before the container started, because the runtime cannot tell those cases
+    apart."""
 
     state: types.TaskState.ValueType
     desired: types.TaskState.ValueType
@@ -129,9 +130,11 @@ class BecameUnhealthy:
 
 @dataclass(frozen=True)
 class BecameReady:
-    is_checked: bool = False  # by a readiness check
+    """The task can take requests: it has opened its ports and passed its readiness check, or may run without."""
+
+    is_checked: bool = False  # it has passed a readiness check
     remark: str = ""  # a problem that does not keep the task from being reported as running
-    is_opening: bool = False  # its first deployment still waits for its ports
+    is_opening: bool = False  # it gets requests, but its first deployment still waits for its ports
     is_route_closed: bool = False  # that wait is over, and `remark` is about the port of a route
 
 
@@ -186,7 +189,8 @@ Event = (
 
 @dataclass(frozen=True)
 class Report:
-    """Record the status, then send it to the managers. `urgent`: send it without the batch delay."""
+    """Record the task's new status, then send it to the managers. An `urgent` one is sent at once, and not with the next
+    batch."""
 
     state: types.TaskState.ValueType
     message: str = ""
@@ -216,7 +220,7 @@ class Start:
 class Restart:
     """Start the exited container again in place, if no leader is reachable.
 
-    Leads to Started, StartFailed or NotRestarted. `outcome` is the report that is held back."""
+    Leads to Started, StartFailed or NotRestarted. `outcome` reports the exit, and is sent only if there is no restart."""
 
     outcome: Report
 

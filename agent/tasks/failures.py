@@ -34,7 +34,9 @@ _CAUSES = {
 
 
 async def run_job(task_id: str, job: Callable[[], Awaitable[None]], fail: Callable[[SwarmError], None]) -> None:
-    """Runs a job, and passes its error to `fail`. If the job crashes, only its task fails, and the traceback is logged."""
+    """Runs a background job of a task's worker, and passes its error to `fail`.
+
+    An unexpected exception fails only this task, and its traceback is logged."""
     try:
         await job()
     except SwarmError as error:

@@ -37,7 +37,7 @@ class _File(NamedTuple):
 
 
 def open_store(directory: Path) -> None:
-    """Mounts the tmpfs at `directory`. It stays until the host restarts. Raises InternalError."""
+    """Mounts the tmpfs for secrets and configs at `directory`. It stays until the host restarts. Raises InternalError."""
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         if not directory.is_mount():

@@ -1,4 +1,4 @@
-"""The dependencies of a task's worker, and the limits and counters that all tasks of a node share."""
+"""The parts of the node that a task's worker uses, and the limits and counters that all its tasks share."""
 
 import asyncio
 from collections import Counter
@@ -42,6 +42,8 @@ class TaskCounters:
 
 
 class NetworkGate(Protocol):
+    """Lets a task's start wait until this node has set up its networks."""
+
     async def wait_for_networks(self, network_ids: frozenset[str], timeout: float) -> None:
         """Waits until the networks are set up on this node."""
         ...
@@ -52,6 +54,8 @@ class NetworkGate(Protocol):
 
 
 class StatusSink(Protocol):
+    """Takes the statuses of tasks to the managers."""
+
     def status(self, task_id: str, status: types.TaskStatus, *, urgent: bool) -> None:
         """Sends a status to the managers. `urgent` skips the batch delay."""
         ...
@@ -60,11 +64,15 @@ class StatusSink(Protocol):
         """Whether the managers commit the task's statuses within `timeout` seconds."""
         ...
 
-    def forgotten(self, task_id: str) -> None: ...
+    def forgotten(self, task_id: str) -> None:
+        """Says that the node has removed the task, so that its statuses need not be sent any more."""
+        ...
 
 
 class TaskLeases(Protocol):
-    """The leases that a task needs before it starts, if it must never run twice. See `agent.volumes.leases`."""
+    """Gets the *lease* of a task that must never run twice: the managers' expiring permission to run it.
+
+    See `agent.volumes.leases`."""
 
     async def wait_for_task(self, task_id: str) -> None: ...
 
@@ -73,19 +81,21 @@ class TaskLeases(Protocol):
 
 @dataclass(frozen=True)
 class TaskHost:
+    """The parts of the node that the worker of each task uses."""
+
     engine: Engine
     data_plane: DataPlane
     networks: NetworkGate
     objects: NamedObjects
     records: TaskRecords
     sink: StatusSink
-    watermark: Watermark
+    watermark: Watermark  # the Raft index up to which all nodes have updated their networks
     starts: asyncio.Semaphore  # limits concurrent starts, but not image pulls
     node: Callable[[], types.NodeDescription]  # the node's description, as the managers know it
     is_unfit: Callable[[], bool]  # whether the managers have taken the node out of service
     last_line: Callable[[Path, Callable[[bytes], bytes]], Awaitable[str]]  # see `logs.last_line`
     listeners: Callable[[int], Awaitable[list[types.Listener] | None]]  # see `read_listeners`
-    ask_route: Ask
+    ask_route: Ask  # sends the request of a route check
     leases: TaskLeases
     counters: TaskCounters = field(default_factory=TaskCounters)
 

@@ -1,7 +1,9 @@
 """Decides which volumes of earlier tasks a task mounts in place of new anonymous volumes.
 
-The managers list these volumes in `Task.inherited`. After a rollback, the list may have volumes that were set aside
-under other names. This module renames those for the task's slot. `anonymous` watches the volumes afterwards.
+An anonymous volume with data outlives its task under a *lasting name*, which names its service and slot. The managers list
+the volumes that a task *inherits* in `Task.inherited`. After a rollback, that list may have volumes that the slot had
+stopped using, and that have other names. This module renames those for the task's slot. `anonymous` watches the volumes
+afterwards.
 """
 
 from collections.abc import Iterable, Iterator
@@ -36,7 +38,9 @@ class AnonymousVolumeChoice:
 async def reclaim_volumes_after_rollback(
     task: types.Task, volumes: Iterable[settings.VolumeMount], store: VolumeStore
 ) -> None:
-    """Renames the inherited volumes that were set aside, so that `choose_anonymous_volumes` finds them. Raises SwarmError."""
+    """Renames each inherited volume whose name is not one of the task's slot, so that the task mounts it.
+
+    Only a rollback inherits such volumes. Raises SwarmError."""
     inherited = inherited_volumes_by_target(task)
     for volume in keepable_volumes(task.id, volumes):
         target = normpath(volume.target)
@@ -54,7 +58,9 @@ async def reclaim_volumes_after_rollback(
                     await store.change_on_disk(store.add_labels, name, labels)
                     await store.change_on_disk(store.rename, name, new)
         except OSError as error:
-            raise ResourceExhausted(f"the volume {name} cannot be taken back: {error}") from error
+            raise ResourceExhausted(
+                f"the anonymous volume {name} of an earlier task cannot be mounted again: {error}"
+            ) from error
 
 
 def choose_anonymous_volumes(

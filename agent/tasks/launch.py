@@ -51,9 +51,9 @@ PATH_POLL = 2.0
 
 
 class TaskLaunch(Launch):
-    """The start sequence of a task's container.
+    """The steps that create a task's container, as far as they differ from those of a standalone container.
 
-    `post` gets the current step and what delays it. `find_partner` is for sidecars."""
+    `post` gets the current step and what delays it. `find_partner` looks up the container whose network a sidecar joins."""
 
     owner = ContainerOwner.TASK
     missing_source = "create it there or constrain the placement"
@@ -76,13 +76,15 @@ class TaskLaunch(Launch):
         self.anonymous = inheritance.AnonymousVolumeChoice()
         self._reported_loss: Loss | None = None
         if task.team_limits.copies_host_paths:
-            self.paths = replace(self.paths, host_copies=self.paths.etc / "host-paths")  # it is removed with that
+            self.paths = replace(self.paths, host_copies=self.paths.etc / "host-paths")  # is removed with `etc`
 
     def _report_progress(self, message: str, delay: str) -> None:
         self._post(PrepareProgress(message, delay))
 
     @asynccontextmanager
     async def hold_image(self) -> AsyncIterator[Image]:
+        """Pulls the task's image from a node or a registry, reports the progress, and keeps it from being pruned in the
+        block."""
         container, images = self.spec.container, self.backends.images
 
         async def credentials() -> Iterable[types.LoginSpec]:
@@ -119,6 +121,7 @@ class TaskLaunch(Launch):
             yield image
 
     async def namespace(self) -> Path | None:
+        """The task's network namespace: a new one, or for a sidecar that of the container it joins. None for the host's."""
         if settings.uses_host_network(self.spec):
             return None
         if name := partner_of(self.spec):
@@ -133,6 +136,7 @@ class TaskLaunch(Launch):
         return await self._host.data_plane.reserve(self.id)
 
     async def connect(self) -> ContainerNetwork:
+        """Attaches the task to its networks, once this node has set them up. Raises InUse if one of its host ports is taken."""
         task, container, host = self._task, self.spec.container, self._host
         if self._partner is not None:
             return sidecars.network_of(self._partner, self.backends.directories)
@@ -168,6 +172,7 @@ class TaskLaunch(Launch):
         )
 
     def completed(self, common: ContainerSettings) -> ContainerSettings:
+        """Adds what only tasks have to the container's settings: the swarm's labels, host access, and the team's limits."""
         task = self._task
         labels = {
             "swarm.task": task.id,
@@ -187,7 +192,7 @@ class TaskLaunch(Launch):
             common = replace(common, access=access)
         if task.team_id:
             common = replace(common, capabilities_drop=(*common.capabilities_drop, RAW_SOCKETS))
-        if task.team_limits.copies_host_paths:  # it is of a clone
+        if task.team_limits.copies_host_paths:  # the task belongs to a clone of a stack
             common = replace(common, rank=Rank.CLONE, cpu_shares_nano=0, oom_score_adj=0)
         elif task.is_database:
             common = replace(common, rank=Rank.DATABASE)
@@ -202,6 +207,7 @@ class TaskLaunch(Launch):
         return list(requests_for(self._task.resources))
 
     async def choose_volumes(self) -> None:
+        """Decides which anonymous volumes of earlier tasks the container mounts in place of new ones."""
         volumes = settings.volumes_of(self.id, self.spec.container, self.image.config)
         if volumes and keeps_anonymous_volumes(self._service):
             store = self.backends.volumes
@@ -212,7 +218,9 @@ class TaskLaunch(Launch):
             self.paths = replace(self.paths, lasting=self.anonymous.names)
 
     async def provide_volume(self, volume: settings.VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
-        """Provides a volume with the options that the managers store for it, and activates its current generation."""
+        """Creates a volume if it is missing, with the options that the managers store for it.
+
+        If the managers have chosen other files for the volume, as after a failover, it first puts those into use."""
         objects, volumes = self._host.objects, self.backends.volumes
         if volume.declared:
             spec = await self._volume_spec_of(volume)
@@ -231,6 +239,7 @@ class TaskLaunch(Launch):
             volumes.swarm.changed()
 
     async def provide_host_path(self, subject: str, path: Path, target: str, *, create: bool = False) -> None:
+        """Prepares a bind mount's source, but first waits while a directory with an earlier task's data is missing."""
         for each in self._task.expected_directories:
             expected = Path(expanded(each, self._placeholder_values()))
             while not await host_files.examined(subject, expected.is_dir, self.backends.mount_timeout):
@@ -267,8 +276,7 @@ class TaskLaunch(Launch):
         return any(map(plugin_of, specs))
 
     def known_volume_specs(self) -> Iterator[types.VolumeSpec]:
-        """Yields the specs of the task's volumes. Omits declared volumes whose declarations have not reached this
-        node."""
+        """Yields the specs of the task's volumes. Omits a volume whose options the managers store, but have not sent yet."""
         for volume in settings.volumes_of(self.id, self.spec.container, ImageConfig()):
             declared = self._host.objects.volume_named(volume.name)
             if not volume.declared:

@@ -9,7 +9,7 @@ The order of report and cleanup matters. If a task exits by itself, the machine 
 so that DNS names and virtual IPs stop pointing to it. If the managers stop a task, the machine cleans up first. So after
 SHUTDOWN its container is gone and others can use its addresses.
 
-A task that has run may restart in place (`restarts`). Its outcome then waits, and its observed state stays RUNNING.
+A task that has run may restart in place (`restarts`). Its exit is then not reported, and its observed state stays RUNNING.
 
 A (phase, event) pair that is neither in the table nor in `_IGNORED` is a bug, and raises.
 """
@@ -76,6 +76,8 @@ def is_final(state: types.TaskState.ValueType) -> bool:
 
 @dataclass(frozen=True)
 class _Outcome:
+    """The report that says how a task ended, and whether the managers have got it yet."""
+
     report: Report
     reported: bool = False
 
@@ -145,6 +147,7 @@ class TaskMachine:
         return self._resume_unstarted(event)
 
     def _resume_unstarted(self, event: Recovered) -> list[Command]:
+        """Continues a task whose container did not run when this agent process started: starts, prepares or ends it."""
         # The container may exist before its network is ready. Only the record shows that everything was ready.
         if (
             event.found is ContainerPhase.CREATED
@@ -164,6 +167,7 @@ class TaskMachine:
         return [Report(max(event.state, types.TASK_STATE_PREPARING), "preparing"), Prepare()]
 
     def _resume_running(self, event: Recovered) -> list[Command]:
+        """Watches the container that an earlier agent process started, and stops it if the managers want that."""
         commands: list[Command]
         if event.state >= types.TASK_STATE_RUNNING and not event.is_probing:
             self.phase = Phase.RUNNING
@@ -318,6 +322,7 @@ class TaskMachine:
     # ---------------------------------------------------------------------------------------------------- restarting
 
     def _restart_or_report(self, event: Exited, report: Report) -> list[Command]:
+        """Tries a restart in place if the exit allows one and the task should still run. Otherwise reports the exit."""
         is_wanted = self.state == types.TASK_STATE_RUNNING and not is_stop(self.desired)
         if not (event.may_restart and is_wanted) or event.by_host or event.before_boot:
             return self._report_then_clean_up(report)
@@ -345,7 +350,7 @@ class TaskMachine:
     # ------------------------------------------------------------------------------------------------------ stopping
 
     def _store_desired_state(self, event: DesiredChanged) -> list[Command]:
-        """Only stores the new desired state, because it changes nothing in these phases."""
+        """Only stores the new desired state. The task is starting, stopping or finished, so there is nothing to do now."""
         self.desired = event.desired
         return []
 

@@ -1,4 +1,4 @@
-"""Holds back the start of a one-off task until its client has attached.
+"""Holds back the start of a one-off task (`swarmctl service run`) until its client has attached.
 
 So the client misses no output. And the command never runs twice, because no client attaches to a task's replacement.
 """

@@ -18,10 +18,12 @@ type TaskWithStatus = tuple[types.Task, types.TaskStatus]  # the status is the a
 
 
 def pod_id(task: types.Task) -> str:
+    """The id of the task's pod, which is that of the first task that the pod had."""
     return task.pod_id or task.id
 
 
 def needs_healthy_partner(sidecar: types.ServiceSpec) -> bool:
+    """Whether the sidecar may start only when the task whose network it joins has passed its health check."""
     healthy = (each.service for each in sidecar.depends_on if each.condition == types.DEPENDENCY_CONDITION_HEALTHY)
     return partner_of(sidecar.task) in healthy
 
@@ -41,7 +43,8 @@ def sidecar_problem(task: types.Task, sidecars: Iterable[TaskWithStatus]) -> str
 def pods_to_keep(tasks: Iterable[TaskWithStatus]) -> set[str]:
     """The ids of the pods whose shared volumes must stay.
 
-    These pods still run, or their last task exited without a request to stop, so that it may be restarted."""
+    A pod keeps them while it runs. It also keeps them if its last task exited without a request to stop, because that task
+    may be restarted."""
     tasks = sorted(tasks, key=_created_index)
     newest = {(task.service_id, task.slot): (task, status) for task, status in tasks if not task.run}
     restartable = {pod_id(task) for task, status in newest.values() if not _was_stopped(status)}
@@ -59,7 +62,7 @@ def _created_index(reported: TaskWithStatus) -> int:
 class PodReadiness:
     """Combines a task's readiness with that of its sidecars.
 
-    It posts the task's own readiness events, unless `problem` says that a sidecar is not ready."""
+    The task's own readiness events are passed on to `post`, unless `problem` returns why a sidecar is not ready."""
 
     def __init__(self, problem: Callable[[], str], post: Callable[[events.Event], None]) -> None:
         self.has_begun = False  # the container runs, and has passed its health check
@@ -85,6 +88,7 @@ class PodReadiness:
         self.post_if_changed()
 
     def post_own_event(self, own: events.Event) -> None:
+        """Takes a change of the task's own readiness, and posts the readiness of the whole pod."""
         self._own, self._posted = own, None
         self.post_if_changed()
 

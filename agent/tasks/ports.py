@@ -28,6 +28,7 @@ def open_ports(listeners: Iterable[types.Listener]) -> list[int]:
 
 
 def _should_check_ports(task: types.Task, spec: types.ServiceSpec) -> bool:
+    """False for jobs, for tasks that may forward ports by firewall rules, and for those without a network or start timeout."""
     return not (is_job(spec) or may_forward_ports(spec)) and bool(start_timeout(spec) and task.attachments)
 
 
@@ -50,13 +51,14 @@ class AwaitedPorts:
     """The ports that a new task must open. The object is false if the task need not open any."""
 
     ports: frozenset[int] = frozenset()
-    is_routed: bool = False
-    has_deadline: bool = False
+    is_routed: bool = False  # they are the ports of the service's routes
+    has_deadline: bool = False  # the task fails if they are closed at its start timeout
     earlier: frozenset[int] = frozenset()  # of the routes of the task's revision, which may be older than the service's
-    address: str = ""
+    address: str = ""  # to which proxies connect
 
     @classmethod
     def of(cls, task: types.Task, spec: types.ServiceSpec, expected: ExpectedPorts) -> AwaitedPorts:
+        """The ports that the task must open before it is ready: those of its routes, or else those of the task it replaces."""
         if not _should_check_ports(task, spec):
             return cls()
         has_deadline = task.expected.has_deadline
@@ -80,7 +82,7 @@ class AwaitedPorts:
         return sorted(port for port in ports if not accepts(listeners, port, self.address))
 
     def find_closed_port(self, listeners: Sequence[types.Listener]) -> ClosedPort | None:
-        """The lowest awaited port that is closed. None if all are open, or if all the `earlier` ones are."""
+        """The lowest awaited port that is closed. None if all are open, or if those of the task's older routes are."""
         closed = self._closed_ports(self.ports, listeners)
         if not closed or (self.earlier and not self._closed_ports(self.earlier, listeners)):
             return None

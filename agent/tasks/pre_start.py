@@ -33,6 +33,8 @@ class StepFailed(FailedPrecondition):
 
 
 class StepLaunch(TaskLaunch):
+    """The steps that create the container of a `pre_start` step."""
+
     @asynccontextmanager
     async def hold_image(self) -> AsyncIterator[Image]:
         """Holds the step's image, but omits the image's `VOLUME`s. Their names would collide with the container's."""
@@ -60,7 +62,7 @@ def step_spec(task_id: str, spec: types.ServiceSpec, step: types.ContainerSpec) 
 
 
 async def wait_for_old_task(post: Callable[[Event], None], may_start: asyncio.Event) -> None:
-    """Reports the task as prepared, so that the managers stop its predecessor. Then waits until the task may start."""
+    """Reports the task as prepared, so that the managers stop the old task. Then waits until they let this one start."""
     if not may_start.is_set():
         post(PREPARED)
         await may_start.wait()
@@ -68,7 +70,10 @@ async def wait_for_old_task(post: Callable[[Event], None], may_start: asyncio.Ev
 
 @dataclass(frozen=True)
 class PreStartSteps:
-    """Runs the `pre_start` steps of one task. `before_start` waits until the volumes are free. `last_line` reads the log."""
+    """Runs the `pre_start` steps of one task.
+
+    `before_start` waits until no old task uses the volumes. `last_line` reads the last line of the log, for the error of a
+    failed step."""
 
     container: Container
     post: Callable[[Event], None]

@@ -55,7 +55,9 @@ async def drain_connections(
     *,
     may_drop: Callable[[], bool],
 ) -> None:
-    """Waits until no connection to the task is in use. `show` gets a remark about a long wait, and "" when that is over."""
+    """Waits until no connection to the task is in use, at most for the grace period.
+
+    `show` gets a remark about a long wait, and "" when that is over. The wait ends at once if `may_drop` returns True."""
     clock = host.backends.clock
     began, is_shown = clock.monotonic(), False
     for wait in DRAIN_POLLS.delays(rng):

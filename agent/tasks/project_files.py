@@ -1,4 +1,4 @@
-"""Finds data that a task writes to a path at which its Compose file mounts the project directory.
+"""Finds data that a task writes to a path at which its Compose file mounts the project directory, as in `.:/code`.
 
 The swarm omits these mounts, so the data goes to the task's root filesystem. The next task lacks it, and `status` reports
 that. The search reads the overlay's upper directory, which has only what the task has changed.
@@ -21,8 +21,8 @@ from agent.containers.container import Container
 from agent.host.mount_calls import open_beneath
 from agent.runtime.spec.users import path_in_root
 
-INTERVAL = 10.0  # seconds between two looks
-MAX_EXAMINED = 10_000  # files in each look
+INTERVAL = 10.0  # seconds between two scans
+MAX_EXAMINED = 10_000  # files in each scan
 
 
 async def watch_written_project_files(
@@ -54,7 +54,7 @@ def find_written_file(rootfs: Path, path: str, since: float) -> str:
 
 
 def _data_files(top: int, path: Path) -> Iterator[tuple[Path, os.stat_result]]:
-    """Yields the files that may hold data. It follows no link, because the container can change them meanwhile."""
+    """Yields the files that may hold data. No link is followed, because the container can change links meanwhile."""
     for relative, below, names, directory in os.fwalk(dir_fd=top):
         below[:] = sorted(name for name in below if holds_data(image_volume(_decode_path(path / relative / name))))
         for name in sorted(names):

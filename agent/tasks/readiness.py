@@ -1,12 +1,10 @@
-"""Watches whether a task can take requests: first its ports (`ports`), then its `route_checks`, then its readiness
-check.
+"""Watches whether a task can take requests: first its ports (`ports`), then its `route_checks`, then its readiness check.
 
-This begins when the container runs and is healthy. A task that is not ready within its start timeout fails if the
-managers gave it a deadline, as in an update. No other task is ever stopped for this.
+This begins when the container runs and is healthy. A task that is not ready within its start timeout fails only if it *has
+a deadline*. The managers give it one in an update. Any other task keeps running.
 
-A database is not stopped either, unless the user has set its timeout, because it may be converting or recovering its
-files. It may take any time to open a port. If it listens and is still not ready, it reports an error, which fails its
-update.
+A database is not stopped either, unless the user has set its timeout, because it may be converting or recovering its files.
+It may take any time to open a port. If it listens and is still not ready, it reports an error, which fails its update.
 
 Any other program may be working on its files too. So each write of data restarts its timeout, up to a limit.
 """
@@ -26,9 +24,9 @@ from agent.tasks.ports import AwaitedPorts, open_ports
 
 MIN_POLL, MAX_POLL = 0.05, 1.0  # seconds between two looks at the ports of a task that is awaited
 ROUTE_POLL = 2.0  # seconds between two route checks
-MAX_SIGN_POLL = 0.25  # seconds; writes this soon after a port opens may be attributed to the task's start
+MAX_READY_TIME_POLL = 0.25  # seconds; writes this soon after a port opens may be attributed to the task's start
 FIRST_PORT_SCAN_DELAY = 0.25  # seconds
-MAX_TIMEOUTS = 10  # after so many start timeouts, a task is late although it still writes
+MAX_TIMEOUTS = 10  # after so many start timeouts, the wait is over although the task still writes
 
 
 def is_start_timeout_over(timeout: float, age: float, since_write: float) -> bool:
@@ -40,10 +38,10 @@ def is_start_timeout_over(timeout: float, age: float, since_write: float) -> boo
 
 @dataclass(eq=False)
 class ReadinessWatcher:
-    """Watches whether one task can take requests.
+    """Watches whether one task can take requests, and passes each change to `post`.
 
-    `listeners` returns None after the container's exit. `awaited` returns the ports that the task must open. It is
-    called for each poll, because a user may correct a route meanwhile."""
+    `listeners` returns the task's listening sockets, or None after the container's exit. `awaited` returns the ports that
+    the task must open. It is called for each poll, because a user may correct a route meanwhile."""
 
     backends: Backends
     listeners: Callable[[], Awaitable[list[types.Listener] | None]]
@@ -58,6 +56,7 @@ class ReadinessWatcher:
     _posted: events.Event | None = None
 
     async def watch(self, monitor: HealthMonitor | None) -> None:
+        """Waits for the task's ports, routes and readiness check, and reports it as ready. Then keeps running that check."""
         began = self.backends.clock.monotonic()
         remark, is_passed = await self._wait_for_ports(began)
         if self.is_database_without_timeout:
@@ -131,9 +130,9 @@ class ReadinessWatcher:
         await self.backends.sleep(min(MAX_POLL, max(MIN_POLL, age / 10)))
 
     async def _wait_for_routes(self, began: float) -> bool:
-        """Waits until the route checks pass, and returns False if the task gives up.
+        """Waits until the task answers its routes without a server error. Returns False if it fails its start timeout.
 
-        Only a task with a deadline has route checks."""
+        Only a task of an update has these checks."""
         while problem := await self.route_problem():
             if not self._is_timeout_over(began):
                 self._post_if_changed(events.NotReady(self._with_timeout(f"waiting for its domain to work: {problem}")))
@@ -143,6 +142,7 @@ class ReadinessWatcher:
         return True
 
     async def _wait_for_check(self, monitor: HealthMonitor, began: float) -> bool:
+        """Waits until the readiness check passes. Returns False if the task fails its start timeout."""
         while not (result := await monitor.next_probe()).healthy:
             if not (self.timeout and self._is_timeout_over(began)):
                 self._post_if_changed(
@@ -201,15 +201,15 @@ class ReadinessWatcher:
                 return True
             if age >= (self.timeout or DEFAULT_START_TIMEOUT) and self._is_timeout_over(began):
                 return False
-            await asyncio.sleep(delay := min(MAX_SIGN_POLL, max(MIN_POLL, age / 20)))
+            await asyncio.sleep(delay := min(MAX_READY_TIME_POLL, max(MIN_POLL, age / 20)))
             age += delay
         return None
 
     async def watch_open_ports(self) -> AsyncIterator[list[int]]:
-        """Yields the open ports of a running task whenever they change. Its successors must open the same ports.
+        """Yields the open ports of a running task whenever they change. The tasks that replace it must open the same ports.
 
-        The polling ends with the start timeout, because no successor would wait longer. It slows down once a port is
-        open."""
+        The polling ends with the start timeout, because no later task would wait longer for a port. It slows down once a
+        port is open."""
         age, known = 0.0, list[int]()
         while (listeners := await self.listeners()) is not None:
             if (ports := open_ports(listeners)) and ports != known:

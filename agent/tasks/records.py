@@ -43,6 +43,7 @@ class TaskRecord:
 
 
 def with_memory_kills(before: types.TaskStatus, count: int, now: float) -> types.TaskStatus:
+    """Returns a copy of the status that says how many of the task's processes the kernel has killed for lack of memory."""
     status = deepcopy(before)
     status.memory_kills.CopyFrom(types.MemoryKills(count=count, last_at=timestamp(now)))
     return status

@@ -1,11 +1,11 @@
 """Restarts a crashed task in place while no leader is reachable. Normally the managers replace it with a new task.
 
-A reported failure cannot be taken back, because it frees the task's addresses. So the node first sends the running status once
-more. If the managers confirm that, they have a leader, and the failure is reported. Otherwise the same task gets a new process
-and root filesystem. It keeps its addresses and volumes, so the other nodes reach it without learning anything.
+A reported failure cannot be taken back, because it frees the task's addresses. So the node first sends the running status
+once more. If the managers confirm that, they have a leader, and the failure is reported. Otherwise the same task gets a new
+process and root filesystem. It keeps its addresses and volumes, so the other nodes reach it without learning anything.
 
-A node cannot tell a lost quorum from a partition. In a partition, the managers may have replaced the task. So nothing restarts
-that a successor could share data with. The task stops as soon as the node learns of its successor.
+A node cannot tell a lost quorum from a partition. In a partition, the managers may have replaced the task. So a task that
+could share data with its replacement never restarts. The task stops as soon as the node learns of its replacement.
 """
 
 import logging
@@ -30,10 +30,10 @@ MAXIMUM_DELAY = 60.0  # seconds; a run of this length resets the delay
 
 
 def is_restartable(task: types.Task, spec: types.ServiceSpec, *, has_failed: bool) -> bool:
-    """Whether the node may restart the task in place.
+    """Whether the task's restart policy and spec allow a restart in place.
 
-    Only the managers can count attempts and completions, restart a whole pod, and grant a lease. So a task that needs
-    one of these is not restartable. Nor is a task with a writable bind mount."""
+    Only the managers can count attempts and completions, restart a whole pod, and permit a task that must never run twice.
+    So a task that needs one of these is not restartable. Nor is a task with a writable bind mount."""
     policy = spec.task.restart
     is_wanted = policy.condition != types.RESTART_CONDITION_NONE and (
         has_failed or policy.condition != types.RESTART_CONDITION_ON_FAILURE
@@ -63,6 +63,7 @@ class InPlaceRestarts:
         self.memory_kills = 0  # in earlier runs, because each has a new cgroup
 
     def may_restart(self, task: types.Task, spec: types.ServiceSpec | None, *, has_failed: bool) -> bool:
+        """Whether the task may restart in place: its spec allows that, and no other node can reach its volumes."""
         return (
             spec is not None
             and is_restartable(task, spec, has_failed=has_failed)

@@ -71,13 +71,15 @@ def _is_working_status(status: int) -> bool:
 
 @dataclass(eq=False)
 class RouteChecks:
-    """Runs the route checks of one task. `old_address` takes the id of a revision."""
+    """Runs the route checks of one task. `old_address` returns the address of a serving task of the revision with that id."""
 
     ask: Ask
     old_address: Callable[[str], str]
     _old_statuses: dict[int, int] = field(default_factory=dict)  # by the position of the check
 
     async def query_old_tasks(self, checks: Sequence[types.RouteCheck]) -> None:
+        """Sends each check's request to an old task, and remembers the status. If none is left, the last status stays."""
+
         async def one(position: int, check: types.RouteCheck) -> None:
             if address := self.old_address(check.old_revision_id):
                 self._old_statuses[position] = await self.ask(address, check.old_port, check, OLD_TIMEOUT)

@@ -1,9 +1,10 @@
 """Sidecars: tasks that use the network of another container on their node (`--network container:NAME`).
 
-That container is the sidecar's partner. Its network is removed when it exits. In a pod (`pods`), the managers name the
-partner, and the sidecar stops with it. A sidecar outside a pod chooses its partner, and fails when that exits.
-Its successor chooses again.
-A file beside the sidecar's log names the partner's process for a later agent.
+That container is the sidecar's *partner*. Its network is removed when it exits. In a pod (`pods`), the managers name the
+partner, and the sidecar stops with it. A sidecar outside a pod chooses its partner, and fails when that exits. The task
+that replaces it chooses again.
+
+A file beside the sidecar's log names the partner's process, for an agent that restarts.
 """
 
 from collections.abc import Callable, Sequence
@@ -43,9 +44,10 @@ async def wait_for_partner(
     backends: Backends,
     progress: Callable[[str, str], None],
 ) -> Partner:
-    """Chooses the partner, and records it. Raises NotFound if none appears in time, and OSError.
+    """Waits until the container whose network the sidecar joins runs, and records it in a file.
 
-    A partner that is starting may take any time, because it has images to pull and steps to run."""
+    Raises NotFound if no such container appears in time, and OSError. One that is starting may take any time, because it
+    has images to pull and steps to run."""
     missing_for, has_reported = 0.0, False
     while missing_for < TIMEOUT:
         if (partner := find(name)) and partner.pid:
@@ -66,9 +68,9 @@ async def wait_for_partner(
 def least_used_partner(
     partners: Sequence[Partner], siblings: Sequence[str], directories: Directories
 ) -> Partner | None:
-    """Chooses the partner for a sidecar outside a pod: the container that the fewest of the tasks `siblings` use.
+    """Chooses the container that a sidecar outside a pod joins: the one that the fewest of the tasks in `siblings` use.
 
-    That partner may not run yet. The sidecar must wait for it, or two sidecars would share one replica after an
+    That container may not run yet. The sidecar must wait for it, or two sidecars would share one replica after an
     update."""
     taken = [recorded_partner(task_id, directories) for task_id in siblings]
     return min(partners, key=lambda partner: (taken.count(partner), not partner.pid), default=None)
@@ -102,6 +104,7 @@ async def wait_for_partner_exit(task_id: str, directories: Directories) -> None:
 
 
 def recorded_partner(task_id: str, directories: Directories) -> Partner | None:
+    """The container whose network the sidecar has joined, from its file. None if it has joined none."""
     try:
         partner_id, pid = (directories.container(task_id, ContainerOwner.TASK) / _FILE).read_text().split()
         return Partner(partner_id, int(pid))

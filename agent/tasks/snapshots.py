@@ -1,4 +1,4 @@
-"""Takes snapshots of volumes that other tasks may use too, before a new version starts.
+"""Takes snapshots (copies) of volumes that other tasks may use too, before a new version starts.
 
 An application gets a snapshot if that is cheap. An undeclared service (one that is not known to be a database or an
 application) gets one if there is room, and only if it shares a volume. A failed snapshot never fails the task, and
@@ -27,7 +27,7 @@ from agent.tasks.inheritance import inherited_volume_names
 
 log = logging.getLogger(__name__)
 
-TIMEOUT = 60.0  # seconds by which a snapshot may delay an application, before and again after its turn has come
+TIMEOUT = 60.0  # seconds by which a snapshot may delay an application, before the old task stops, and again after
 type WaitForOldTask = Callable[[], Awaitable[None]]
 
 
@@ -63,6 +63,7 @@ class ReleaseVolumeSnapshots:
                 self._skip_snapshots(dict.fromkeys(self._volumes_without_snapshot(), str(error)))
 
     def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
+        """Returns a copy of the status that names the volume snapshots, and says why any is missing."""
         if not self._snapshots:
             return status
         status = deepcopy(status)
@@ -87,6 +88,7 @@ class ReleaseVolumeSnapshots:
         return [name for name in found if name not in self._problems]
 
     async def _take_missing_snapshots(self, task: types.Task, wait_for_old_task: WaitForOldTask) -> None:
+        """Takes the snapshots that no other task of the release has taken, except those that would cost too much."""
         from agent.volumes.upgrades import (  # most hosts never need it
             reasons_to_skip_snapshots,
             take_application_snapshots,
@@ -119,6 +121,7 @@ class ReleaseVolumeSnapshots:
             )
 
     def _skip_snapshots(self, problems: Mapping[str, str]) -> None:
+        """Records why these volumes get no snapshot, for this task's status and for the release's other tasks."""
         for name, why in problems.items():
             log.warning("no snapshot of the volume %s was taken: %s", name, why)
             self._problems[name] = why
@@ -126,7 +129,7 @@ class ReleaseVolumeSnapshots:
 
 
 async def _wait_with_deadline_paused(deadline: asyncio.Timeout, wait: WaitForOldTask) -> None:
-    """Suspends the deadline during the wait, and then restarts it."""
+    """Suspends the timeout while the old task stops, and then restarts it."""
     is_set = deadline.when() is not None
     deadline.reschedule(None)
     await wait()

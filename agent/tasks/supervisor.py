@@ -4,7 +4,8 @@ It also removes leftovers: containers, networks and filesystems that belong to n
 assignments are known, from the disk or from a manager. Otherwise an agent that lost its files would stop containers
 that the managers still need.
 
-Assignments from the disk start no task, because the managers may have replaced it while the host was off.
+The *mirror* is the node's copy of its assignments. Assignments from the disk start no task, because the managers may have
+replaced it while the host was off. Such a task is *postponed* until a manager sends assignments.
 """
 
 import asyncio
@@ -53,7 +54,7 @@ class TaskSupervisor:
         self.workers: dict[str, TaskWorker] = {}  # by id; also those of finished tasks
         self._running: dict[str, asyncio.Task[None]] = {}
         self._recovered: dict[str, TaskRecord] | None = {}
-        self._postponed: dict[str, TaskRecord] = {}  # tasks that get a worker only when a manager has spoken
+        self._postponed: dict[str, TaskRecord] = {}  # they get a worker only when a manager has sent assignments
         self._found: dict[str, ContainerState] = {}
         self._sweep: asyncio.Task[None] | None = None
         self._takes_tasks = True
@@ -108,7 +109,9 @@ class TaskSupervisor:
                 worker.unassign()
 
     async def accept_volume_options(self) -> None:
-        """Makes each volume accept the options with which an adopted task has run, even if that task has exited."""
+        """Records the options with which each volume was mounted by a task that has run, even if that task has exited.
+
+        A later task may then mount the volume with the same options. Call this after a restart of the agent."""
         volumes = self._backends.volumes
         for worker in list(self.workers.values()):
             status, spec = worker.status, worker.spec
@@ -121,10 +124,10 @@ class TaskSupervisor:
                     await asyncio.to_thread(volumes.accept_options, worker.task_id, wanted, seconds_of(status.at))
 
     def _postpone_unstarted_tasks(self, mirror: Mirror, records: dict[str, TaskRecord]) -> None:
-        """Holds back the tasks that seem not to have started, until a manager confirms them.
+        """Postpones the tasks that seem not to have started, until a manager confirms that they should run.
 
-        If a task's container still exists, the host has not rebooted, so its record is reliable. Any other task may
-        have run already, because a power cut can lose its record."""
+        If a task's container still exists, the host has not rebooted, so its record is reliable. Any other task may have
+        run already, because a power cut can lose its record."""
         for task_id in mirror.tasks:
             record = records.get(task_id) or TaskRecord(task_id, types.TaskStatus(state=types.TASK_STATE_ACCEPTED))
             found = self._found.get(task_id)
@@ -159,6 +162,7 @@ class TaskSupervisor:
             worker.unassign()
 
     async def _run_worker(self, task_id: str) -> None:
+        """Runs the task's worker until the task is removed. A worker that crashes is replaced."""
         attempts = itertools.count()
 
         async def work() -> None:
@@ -176,7 +180,7 @@ class TaskSupervisor:
                     self._emptied.set()
 
     async def _replace_failed_worker(self, failed: TaskWorker) -> None:
-        """Replaces a failed worker. The new one adopts the task, as after a restart of the agent."""
+        """Replaces a worker that has crashed. The new one continues the task, as after a restart of the agent."""
         found = await self._engine.found(ContainerOwner.TASK)
         self._engine.forget(failed.container)
         mirror = self._mirror if failed.is_assigned else Mirror()
@@ -184,17 +188,17 @@ class TaskSupervisor:
         self._resend_statuses(mirror)
 
     def _resend_statuses(self, mirror: Mirror) -> None:
-        """Sends statuses again that an earlier agent process did not send, or that a snapshot restore has undone."""
+        """Sends statuses again that an earlier agent process did not send, or that the managers lost in a restore."""
         for task_id, worker in self.workers.items():
             task = mirror.tasks.get(task_id)
             if task is not None and worker.status.state > task.status.state:
                 self._host.sink.status(task_id, worker.status, urgent=True)
 
     async def wait_for_old_writers(self, task: types.Task) -> None:
-        """Waits for the stopping tasks that `task` replaces as a user of a volume. Raises DeadlineExceeded.
+        """Waits until the old tasks that `task` replaces as a user of a volume have stopped. Raises DeadlineExceeded.
 
-        The managers may not know these tasks, as after a restore of their state. A cache or a read-only volume is no
-        reason to wait for the old task of the same slot."""
+        The managers may not know those tasks, as after a restore of their state. A cache or a read-only volume is no reason
+        to wait for the old task of the same slot."""
         volumes, spec = self._backends.volumes, self.workers[task.id].spec
         mounts = () if spec is None else spec.task.container.mounts
         with_data = {each.source for each in shared_mounts(mounts) if holds_data(each)}
@@ -212,7 +216,9 @@ class TaskSupervisor:
                         async with asyncio.timeout(2 * old.grace_period + CLEAN_UP_TIMEOUT):
                             await old.finished.wait()
                     except TimeoutError as error:
-                        raise DeadlineExceeded(f"task {old.task_id} still uses the volume {name}") from error
+                        raise DeadlineExceeded(
+                            f"the old task {old.task_id} has not stopped, and still uses the volume {name}"
+                        ) from error
 
     async def _remove_leftovers_until_clean(self) -> None:
         for wait in SWEEP_RETRIES.delays(self._rng):
@@ -294,8 +300,9 @@ class TaskSupervisor:
         await self._remove_leftovers()
 
     async def stop_with_host(self) -> None:
-        """Stops every task because the host shuts down, and starts no other. Their records stay, so the managers learn
-        of it after the boot at the latest."""
+        """Stops every task because the host shuts down, and starts no other.
+
+        The tasks' records stay, so the managers learn of the stop after the boot at the latest."""
 
         async def stop(worker: TaskWorker) -> None:
             try:
@@ -308,7 +315,7 @@ class TaskSupervisor:
         await asyncio.gather(*map(stop, self.workers.values()))
 
     def _start_workers_without_assignments(self) -> None:
-        """Adopts the recorded tasks for which no assignments have arrived. Their workers then stop them."""
+        """Starts workers for the recorded tasks for which no assignments have arrived. Those workers stop their tasks."""
         for task_id, record in (self._recovered or {}).items():
             self._start_worker(task_id, record, Mirror())
         self._start_workers_for_postponed_tasks(Mirror())
@@ -336,7 +343,9 @@ class TaskSupervisor:
         ]
 
     def lease_needs(self) -> dict[str, bool]:
-        """Maps the id of each unfinished task that needs a lease, or may have had one, to whether it needs one now."""
+        """For each unfinished task that has or may have had a lease: whether it needs one now, by task id.
+
+        A lease is the managers' expiring permission to run a task that must never run twice."""
         tasks = (worker.task for worker in self.workers.values() if not worker.machine.finished)
         return {task.id: bool(task.lease) for task in tasks if task.lease or task.is_sole_writer}
 
@@ -349,6 +358,7 @@ class TaskSupervisor:
         return expected_ports_of(task, self._mirror)
 
     def old_address(self, task: types.Task, revision_id: str) -> str:
+        """The address of a serving task of that revision, with which a route check compares `task`. Empty if there is none."""
         return old_address(task, revision_id, self._mirror)
 
     def worker(self, task_id: str) -> TaskWorker | None:

@@ -18,7 +18,7 @@ from agent.volumes.store import VolumeStore
 
 INTERVAL = 10.0  # seconds between two checks
 # Without project quotas, the node counts the files of each volume.
-DUTY_CYCLE = 0.02  # of the time, for one volume
+DUTY_CYCLE = 0.02  # the share of the time that counting one volume may take
 COUNT_TIMEOUT = 600.0  # seconds
 MAX_COUNT_AGE = 3600.0  # seconds
 NEARLY_FULL = 0.9
@@ -29,8 +29,8 @@ MAX_REPORTS = 32  # of each kind in a description, whose size is limited
 class TeamLimitWatcher:
     """Applies the teams' size limits to volumes, and reports nearly full volumes and refused connections.
 
-    `changed` is called when `reports` has changed. The caller must signal `assigned` after each change of the node's
-    assignments (`mirror`)."""
+    `changed` is called when `reports` has changed. `mirror` returns the node's assignments. The caller must signal
+    `assigned` after each change of them."""
 
     mirror: Callable[[], Mirror]
     volumes: VolumeStore
@@ -70,6 +70,8 @@ class TeamLimitWatcher:
         return {id_: task for id_, task in self.mirror().tasks.items() if task.team_id or task.HasField("team_limits")}
 
     async def _measure_volume(self, name: str) -> int:
+        """The volume's size in bytes, from a walk through its files. The longer a walk takes, the longer its result is
+        reused."""
         now = asyncio.get_running_loop().time
         began = now()
         self._counts = {volume: count for volume, count in self._counts.items() if count[1] > began}

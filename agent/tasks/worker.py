@@ -79,7 +79,8 @@ class OtherTasks(TaskNetwork, Protocol):
 
 
 class TaskWorker:
-    """One task on this node, from its assignment until nothing is left of it. It is the `Controller` of its container."""
+    """Runs one task on this node, from its assignment until nothing is left of it. Users' commands for its container come
+    here."""
 
     def __init__(
         self, task_id: str, host: TaskHost, others: OtherTasks, rng: random.Random, record: TaskRecord | None = None
@@ -140,7 +141,8 @@ class TaskWorker:
             self._post(events.Unassigned())
 
     def post_first_event(self, found: ContainerState | None) -> None:
-        """Posts the first event: the task is new, or an earlier agent process recorded it and left `found`."""
+        """Tells the state machine that the task is new, or that an earlier agent process recorded it and left the container
+        `found`."""
         self.data.restore_from_record()
         if not self.status.state:
             self._post(events.Assigned(self.task.desired_state))
@@ -246,7 +248,7 @@ class TaskWorker:
                 self._start_job(self._clean_up, lambda _: events.CleanedUp())
 
     def _start_jobs_of_run(self) -> None:
-        """Starts the jobs that accompany one run of the container."""
+        """Starts the background jobs that watch the container from its start until its exit."""
         self._start_job(self._watch_exit, failures.lost_container_event)
         self._start_job(self._watch_partner, failures.unhealthy_event)
         self._start_job(self._stop_sequence.kill_after_short_grace, failures.lost_container_event)
@@ -285,6 +287,7 @@ class TaskWorker:
             self.container.publish(self._container_view())
 
     async def _prepare(self) -> None:
+        """Pulls the image, runs the `pre_start` steps, creates the container without starting it, and posts Prepared."""
         if self.spec is None:
             raise InternalError("the managers did not send the task's spec")
 
@@ -336,7 +339,7 @@ class TaskWorker:
         await self.data.take_snapshots(main, first, turn)
 
     async def _wait_for_lease(self) -> None:
-        """Waits for the task's lease, if it needs one.
+        """Waits for the managers' permission to run (its lease), if the task must never run twice.
 
         A task gets its lease when the older tasks have stopped, however long that takes."""
         if self.task.lease:
@@ -377,6 +380,7 @@ class TaskWorker:
         self._post(events.Exited(exit_code, last_line, state.out_of_memory, reason, state.before_boot, by_host, again))
 
     async def report_memory_kills(self, at_least: int = 0) -> None:
+        """Updates the status if the kernel has killed more of the task's processes for lack of memory."""
         count = self._restarts.memory_kills + max(await self._backends.runtime.memory_kills(self.task_id), at_least)
         if (new := count - self.status.memory_kills.count) > 0:
             self._host.counters.oom_kills[self.service] += new
@@ -420,7 +424,7 @@ class TaskWorker:
                 await self.update_status(status)
 
     async def update_status(self, status: types.TaskStatus, *, urgent: bool = False) -> None:
-        """Sends and saves a status whose task state is unchanged. The state machine is not involved."""
+        """Sends and saves a status that has new details, but the same task state. The state machine is not involved."""
         self.record = replace(self.record, status=status)
         self._host.sink.status(self.task_id, status, urgent=urgent)
         with suppress(SwarmError):  # the next agent process finds it out again
@@ -439,9 +443,10 @@ class TaskWorker:
         self._post(events.Drained())
 
     async def _clean_up(self) -> None:
-        """Cleans up the task's container, and posts CleanedUp.
+        """Removes the task's container and network, and posts CleanedUp.
 
-        It retries after any exception, because other tasks may get this one's addresses as soon as it has finished."""
+        The removal is retried after any exception, because other tasks may get this one's addresses as soon as it has
+        finished."""
         if not is_final(self.status.state):  # otherwise the managers have freed its addresses already
             await self._wait_for_sidecars()
         await self.data.compare_and_restore_data()
@@ -456,6 +461,7 @@ class TaskWorker:
             log.warning("task %s: some of its files stay until the agent's next start: %s", self.task_id, error)
 
     async def _forget_task(self) -> None:
+        """Archives the task's log, and removes all that is left of the task on this node."""
         if self.container.state is not State.IDLE:  # an earlier agent process reported its exit and was killed
             await self.container.retry("its clean-up failed", self.container.clean_up, Exception)
             await self._release_files()
@@ -484,6 +490,7 @@ class TaskWorker:
         return sidecar_problem(self.task, ((worker.task, worker.status) for worker in workers))
 
     def _update_pod_readiness(self) -> None:
+        """Passes this task's progress on to the other tasks of its pod, which may wait for it to be ready or drained."""
         if self.machine.phase in _PAST_DRAINING:
             self.drained.set()
         elif self.machine.phase is events.Phase.RUNNING and not self.pod.has_begun:
@@ -493,6 +500,7 @@ class TaskWorker:
             partner.pod.post_if_changed()
 
     async def _watch_partner(self) -> None:
+        """For a sidecar: waits until the container whose network it uses has exited, and then stops or fails the sidecar."""
         if self.spec is None or not (name := partner_of(self.spec.task)):
             return
         if not self.task.partner_id and (joined := sidecars.recorded_partner(self.task_id, self._backends.directories)):

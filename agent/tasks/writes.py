@@ -4,12 +4,12 @@ The managers keep a slot on the node that has its data. An update or a drain may
 reports a change at once, and the final status lists all changes. A write to an anonymous volume only wakes `anonymous`,
 which scans the files.
 
-A database's first task may write before it opens its port. So directories with only logs or similar files are recorded
-too. They are reported once the task turns out to be a database.
+A database's first task may write before it opens its port. So directories with only logs or similar files are recorded too.
+They are reported once the task turns out to be a database.
 
-Each write of data restarts the start timeout, also a write to a named volume. So a task that starts slowly gets a
-second watch. Otherwise a write to a named volume matters only for a service that is not known to be a database or an
-application. The write shows that its replicas must share that volume.
+Writes to named volumes matter in two cases. Each write of data restarts the start timeout, so a task that starts slowly
+gets a second watch. And if a service is not known to be a database or an application, its first write shows that its
+replicas must share that volume.
 """
 
 import asyncio
@@ -45,6 +45,8 @@ QUICK_START = 1.0  # seconds; a task that is ready by then needs no watch of its
 
 @dataclass(frozen=True)
 class _DataMount:
+    """A writable bind mount or volume in which a task may keep data."""
+
     source: str  # a path of the host, as the mount names it
     target: str
     is_volume: bool = False
@@ -66,9 +68,9 @@ class TaskWriteWatcher:
         stamp = backends.directories.etc(container.id, container.owner) / ".watched"
         self._watch = WriteWatch(backends.mount_watcher, stamp, self._record_change)
         self._directories, self._volumes = set[str](), set[str]()
-        self._without_data = set[str]()  # changed directories that count only for a database
+        self._without_data = set[str]()  # changed directories that are reported only for a database
         self._shared, self._named = set[str](), set[str]()
-        self._shared_without_data = set[str]()  # directories on file servers that count only for a database
+        self._shared_without_data = set[str]()  # directories on file servers, reported only for a database
         self._mounts: dict[WatchedMount, set[_DataMount]] = {}
         self._is_watching = False  # the current run
         self._report_requested = asyncio.Event()
@@ -81,6 +83,7 @@ class TaskWriteWatcher:
         self._named.update(status.written_volumes)
 
     def add_to_status(self, status: types.TaskStatus) -> types.TaskStatus:
+        """Returns a copy of the status that lists the directories and named volumes to which the task has written."""
         status = deepcopy(status)
         if self._has_database_only_directories() and self._facts().is_database:
             self._directories |= self._without_data
@@ -101,7 +104,9 @@ class TaskWriteWatcher:
         self._is_watching = True
 
     async def resume_watching(self, launch: Callable[[], Launch]) -> None:
-        """Watches a run that `start_watching` has not seen: after a restart of the agent, or a restart in place."""
+        """Starts to watch a container that runs already: after a restart of the agent, or a restart in place.
+
+        Also looks for the writes that happened while nothing watched."""
         if self._is_watching:
             return
         view = self._container.view
@@ -160,7 +165,8 @@ class TaskWriteWatcher:
         ]
 
     def review_writes(self) -> None:
-        """Re-evaluates the recorded writes. Call this when the `TaskFacts` have changed."""
+        """Reports the writes that only matter for a database, if the task has turned out to be one. Call this when its
+        ports change."""
         self._anonymous.request_scan()
         if self._has_database_only_directories() and self._facts().is_database:
             self._report_requested.set()
@@ -233,7 +239,7 @@ class TaskWriteWatcher:
         return None if mount.is_volume or mount.name else await asyncio.to_thread(paths.first_use, Path(mount.source))
 
     def _record_change(self, place: WatchedMount, is_data: bool) -> bool:
-        """Notes a changed file, and returns whether the watch of that place may end."""
+        """Records that a file in the mount has changed. Returns whether the watch of that mount may end."""
         mounts = self._mounts[place]
         if named := {each.name for each in mounts} - {""}:
             self._named |= named
