@@ -140,7 +140,7 @@ async def test_the_files_stay_in_any_doubt(
     assert await outcome(agents) == types.DATA_OUTCOME_CHANGED and contents(rows) == ["confirmed", "old"]
 
 
-@pytest.mark.parametrize("step", ["keep", "replace"])
+@pytest.mark.parametrize("step", ["keep_as_volume", "replace"])
 async def test_an_interrupted_restore_loses_no_files(agents: Agents, rows: Path, step: str) -> None:
     await agents.start()
     await started(agents)
