@@ -64,42 +64,63 @@ def replace_unfit_primary(snapshot: Snapshot, volume: Volume, node: Node, clock:
     return replace_lost_primary(snapshot, volume, node, clock)
 
 
-def replace_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:  # noqa: C901
+def replace_lost_primary(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:
     """Gives the volume a new primary node (`volume.home`) once a failover or the operator's promotion is due.
 
-    Returns the wall-clock time at which to decide again, or None."""
-    primary, now, waited = volume.home, clock.now, clock.waited
-    if primary.next_node_id:  # this node may have the newest copy
-        if primary.next_node_id not in [copy.node_id for copy in volume.copies]:
-            volume.copies.add(node_id=primary.next_node_id)
-        primary.next_node_id = ""
+    `node` is the lost node, or None if it was removed. Returns the wall-clock time at which to decide again, or None."""
+    _turn_move_into_copy(volume)
+    primary, now = volume.home, clock.now
     found, promoted = candidates(snapshot, volume.spec.name), primary.promoted_node_id
     if not promoted and node is None and (back := _contents_of_rejoined_host(volume, found)):
         set_primary(snapshot, volume, back.node_id, now, keeps_own=True, given_up=[back])
         return None
     if not promoted and not copies_of(snapshot, volume):
         return None
-    fails_over = volume.spec.copies.HasField("failover")
-    is_leased = fails_over if node is None else report_of(node, volume).leased
-    if is_leased and not primary.HasField("leaving_since"):
+    if _may_hold_lease(node, volume) and not primary.HasField("leaving_since"):
         primary.leaving_since.CopyFrom(timestamp(now))
         return now + TAKEOVER_DELAY
-    due = now + TAKEOVER_DELAY - waited if is_leased else now
-    if not promoted:
-        if not (fails_over and is_leased):
-            return None  # the operator has to decide
-        since = primary.leaving_since if node is None else node.status.since
-        due = max(due, seconds_of(since) + failover_time(snapshot, volume), clock.doubt_ends())
-    if due > now:
+    due = _takeover_due_at(snapshot, volume, node, clock)
+    if due is None or due > now:
         return due
     if promoted:
         apply_promotion(snapshot, volume, now)
-    elif copy := successor_copy(snapshot, volume):
-        lost = [
-            each for each in found if each.node_id in (primary.node_id, copy.node.id) and _is_replaced(each, volume)
-        ]
-        set_primary(snapshot, volume, copy.node.id, now, copy.held.contents_at, given_up=lost)
+    else:
+        _fail_over_to_best_copy(snapshot, volume, found, now)
     return None
+
+
+def _turn_move_into_copy(volume: Volume) -> None:
+    """Ends a move of the volume, and records its target as a node with a copy. That copy may be the newest."""
+    target = volume.home.next_node_id
+    if target:
+        if target not in [copy.node_id for copy in volume.copies]:
+            volume.copies.add(node_id=target)
+        volume.home.next_node_id = ""
+
+
+def _may_hold_lease(node: Node | None, volume: Volume) -> bool:
+    """Whether the lost primary node uses the volume under a lease. A removed node may, if the volume has `failover`."""
+    return volume.spec.copies.HasField("failover") if node is None else report_of(node, volume).leased
+
+
+def _takeover_due_at(snapshot: Snapshot, volume: Volume, node: Node | None, clock: LossClock) -> float | None:
+    """The wall-clock time from which another node may become the primary. None if the operator has to decide."""
+    is_leased = _may_hold_lease(node, volume)
+    lease_ends = clock.now + TAKEOVER_DELAY - clock.waited if is_leased else clock.now
+    if volume.home.promoted_node_id:
+        return lease_ends
+    if not (is_leased and volume.spec.copies.HasField("failover")):
+        return None
+    lost_since = volume.home.leaving_since if node is None else node.status.since
+    return max(lease_ends, seconds_of(lost_since) + failover_time(snapshot, volume), clock.doubt_ends())
+
+
+def _fail_over_to_best_copy(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], now: float) -> None:
+    """Makes the node with the best copy the volume's primary node. Does nothing if no copy may take over."""
+    if copy := successor_copy(snapshot, volume):
+        node_ids = (volume.home.node_id, copy.node.id)
+        superseded = [each for each in found if each.node_id in node_ids and _is_replaced(each, volume)]
+        set_primary(snapshot, volume, copy.node.id, now, copy.held.contents_at, given_up=superseded)
 
 
 def _is_replaced(candidate: Candidate, volume: Volume) -> bool:
