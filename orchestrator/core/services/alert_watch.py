@@ -1,7 +1,8 @@
 """Reads the alert watch: the period in which Prometheus alerts can fail an update or a canary. Pure.
 
 A *release condition* is an alert with `fails_release`. An update or canary is watched if its stack has one. The
-controllers record when all new tasks run. They then wait for the verdict of `controllers.alert_judging`, the judge.
+controllers record when all new tasks run. They then wait for the *verdict*, in which `controllers.alert_judging` says
+whether an alert has fired.
 """
 
 from math import inf
@@ -20,12 +21,14 @@ from orchestrator.core.queries.stacks import services_in_same_stack
 from orchestrator.core.store import Snapshot
 
 FIGURES_TIMEOUT = 120.0  # seconds; Prometheus needs about 60 to find a new task and scrape it twice
-VERDICT_TIMEOUT = 30.0  # seconds that the controllers give the judge after a watch must have ended
+VERDICT_TIMEOUT = 30.0  # seconds that the controllers wait for the verdict after a watch must have ended
 NO_MONITORING = "monitoring is off"
 NO_ANSWER = "Prometheus did not answer"
 
 
 class Condition(NamedTuple):
+    """An alert that fails an update if it fires, and the service that defines it."""
+
     owner: Service
     alert: Alert
 
@@ -38,14 +41,14 @@ class Condition(NamedTuple):
 
 
 def watch_of(service: Service) -> AlertWatch:
-    """The alert watch of the service's canary if it has one, else that of its update."""
+    """The state of the period in which alerts can fail the service's canary, or its update if it has no canary."""
     return service.canary.alert_watch if service.HasField("canary") else service.update_status.alert_watch
 
 
 def lacks_alert_verdict(service: Service) -> bool:
-    """Whether the service has an update or a canary that has neither failed nor got a verdict from the alerts.
+    """Whether the service has an update or a canary that has not failed, and whose alerts have not been evaluated yet.
 
-    A rollback never gets a verdict."""
+    False for a rollback, because alerts never fail one."""
     is_updating = service.update_status.state == types.UPDATE_STATE_UPDATING
     is_open = not service.canary.failure if service.HasField("canary") else is_updating
     return is_open and not (watch_of(service).HasField("verdict") or service.removing or service.stopped)
@@ -70,9 +73,10 @@ def awaited_conditions(snapshot: Snapshot, service: Service) -> list[Condition]:
 
 
 def latest_end(service: Service, conditions: list[Condition]) -> float:
-    """The wall-clock time at which the alert watch ends at the latest. Infinite until all new tasks run.
+    """The wall-clock time after which alerts can no longer fail the update. Infinite until all new tasks run.
 
-    It allows twice the longest alert duration. So an alert that becomes pending at the regular end can still fire."""
+    The period includes twice the longest alert duration. So an alert that becomes pending at the regular end can still
+    fire."""
     watch = watch_of(service)
     if not watch.HasField("replaced_at"):
         return inf
@@ -80,10 +84,10 @@ def latest_end(service: Service, conditions: list[Condition]) -> float:
 
 
 def await_verdict(snapshot: Snapshot, service: Service, now: float) -> float | None:
-    """Starts the alert watch, or ends it if no verdict has come in time. Call it when all new tasks run.
+    """Starts the period in which alerts can fail the update, or ends it if they were not evaluated in time.
 
-    It changes `service`, which must be a copy. Returns until when to wait for the verdict, or None if the watch is
-    over."""
+    Call this when all new tasks run. Changes `service`, which must be a copy. Returns until when to wait for the
+    evaluation, or None if the period is over."""
     if not (conditions := awaited_conditions(snapshot, service)):
         return None
     watch = watch_of(service)

@@ -1,4 +1,4 @@
-"""Decides the changes that start, resize, promote and end a canary. `controllers.canaries` runs its tasks."""
+"""Starts, resizes and promotes a *canary*: extra tasks that try a change first. `controllers.canaries` runs them."""
 
 from collections.abc import Sequence
 from copy import deepcopy

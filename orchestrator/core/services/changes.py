@@ -41,7 +41,8 @@ def create_service(
     """Returns the changes that create a service and its first revision.
 
     `spec` must be valid. With `take_routes`, the service takes its routes from other services of its stack.
-    For `in_release` see `Proposal`. Raises NotFound, and what the gate raises."""
+    `in_release` is true if the change is part of a stack's release, which gives some warnings once for all its
+    services. Raises NotFound, and the errors of `gate.admit`."""
     stored = with_object_ids(snapshot, spec)
     check_new_variables(snapshot, stored, types_pb2.ServiceSpec())
     service = types_pb2.Service(id=ids(), spec=stored, revision_id=ids(), waiting=bool(stored.depends_on))
@@ -117,7 +118,7 @@ def update_service(
 def _update_earlier_role(old: types_pb2.Service, new: types_pb2.Service, *, is_rollback: bool) -> None:
     """Updates `new.earlier_role`, the role (such as database) that a swarm upgrade recorded for an older service.
 
-    It marks the new spec as examined, so that the migration skips it. If a label has overridden the recorded role, the
+    The new spec is marked as examined, so that the migration skips it. If a label has overridden the recorded role, the
     next change deletes the record. Until then, a rollback of that label brings the role back."""
     if new.spec == old.spec or old.created_by_level >= FIRST_LEVEL:
         return

@@ -55,7 +55,7 @@ def check_dependencies(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceS
 
 
 def check_published_ports(snapshot: Snapshot, spec: ServiceSpec, *, service_id: str) -> None:
-    """Raises AlreadyExists if another service publishes one of the ports, and FailedPrecondition if the mesh uses it.
+    """Raises AlreadyExists if another service publishes one of the ports, and FailedPrecondition if WireGuard uses it.
 
     A port of the routing mesh is used on every node, so no other service can publish it in any mode. Several services can
     publish the same port in host mode. The scheduler then places their tasks on different nodes."""
@@ -77,7 +77,7 @@ def check_published_ports(snapshot: Snapshot, spec: ServiceSpec, *, service_id: 
 
 
 def check_mesh_ports_unused(snapshot: Snapshot, spec: ServiceSpec) -> None:
-    """Raises FailedPrecondition if the service publishes a port that the mesh uses."""
+    """Raises FailedPrecondition if the service publishes a port that the WireGuard tunnels between the nodes use."""
     port = mesh_port(spec.ports)
     if port and needs_mesh(snapshot):
         raise FailedPrecondition(
@@ -91,9 +91,10 @@ def mesh_port(ports: Iterable[PortConfig]) -> int | None:
 
 
 def avoidance_warnings(snapshot: Snapshot, spec: ServiceSpec, *, known: ServiceSpec) -> Iterator[str]:
-    """Warns if the service newly avoids a service that does not exist.
+    """Warns if the service gets a placement rule to avoid the nodes of another service, and that service does not exist.
 
-    An unknown name is no error, because two services may avoid each other. A stack may be about to create it."""
+    An unknown name is no error, because two services may avoid each other, and one must be created first. A service of
+    the same stack causes no warning, because the deployment may be about to create it."""
     for each in spec.task.placement.avoid:
         is_of_stack = STACK_LABEL in spec.labels and each.service.startswith(f"{spec.labels[STACK_LABEL]}_")
         if not (is_of_stack or each in known.task.placement.avoid or snapshot.services.by_name(each.service)):

@@ -18,9 +18,9 @@ from orchestrator.core.store.tables import Table
 
 
 class _Mentions:
-    """An index of the hosts and ports that the configs of one table name in their contents.
+    """An index of the host names and ports that appear in the contents of configs.
 
-    A config is added when `learn` first sees a service that mounts it. Nothing is ever removed."""
+    A config is added when `index_stack` first sees a service that mounts it. Nothing is ever removed."""
 
     def __init__(self) -> None:
         self.by_host: dict[str, dict[str, Collection[int]]] = {}  # the ports, by the id of the config
@@ -48,9 +48,9 @@ _IN_CONFIGS: dict[str, tuple[Config, Addresses]] = {}  # by id
 
 
 def clients_using_ports(snapshot: Snapshot, service: Service, ports: Collection[int]) -> Iterator[Service]:
-    """The other services of its stack that depend on it, or that name it as in `web:8000` or `http://web/`.
+    """The other services of the stack that depend on this service, or name it as in `web:8000` or `http://web/`.
 
-    `tasks.web:8000` counts too. A client may appear several times. `ports` are those on which the service accepts
+    `tasks.web:8000` names it too. A client may appear several times. `ports` are those on which the service accepts
     connections; if there are none, it has no clients."""
     spec, stack = service.spec, service.spec.labels.get(STACK_LABEL)
     if not stack or not ports:

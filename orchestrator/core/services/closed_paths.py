@@ -17,10 +17,11 @@ from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, m
 
 
 def close_paths(snapshot: Snapshot, removed: Service) -> list[Change]:
-    """Gives other services closed routes for the protected paths of a removed service, in the same transaction.
+    """Keeps the paths that a removed service protected from becoming public. Commit the changes with the removal.
 
-    The removal of a preview closes no path outside its own stack. Otherwise the service with the wildcard domain of all
-    previews would collect one closed route for each."""
+    The services that would now get these requests get routes that refuse them. The removal of a preview (a cloned
+    stack) closes no path outside its own stack. Otherwise the service with the wildcard domain of all previews would
+    collect one closed route for each."""
     others = [each for each in snapshot.services.routed() if each.id != removed.id]
     left = [route for each in others for route in each.spec.routes]
     closed = closing(RouteTable([*left, *removed.spec.routes]), left)
@@ -35,7 +36,7 @@ def close_paths(snapshot: Snapshot, removed: Service) -> list[Change]:
 
 
 def describe_closed_paths(snapshot: Snapshot, changes: Iterable[Change]) -> Iterator[str]:
-    """Says which paths the changes close, and how to open them."""
+    """Says which paths refuse all requests after these changes, and how to open them again."""
     written = (each.object for each in changes if isinstance(each, Create | Update))
     specs = [each.spec for each in written if isinstance(each, Service) and any(map(is_closed, each.spec.routes))]
     if specs:
@@ -43,7 +44,9 @@ def describe_closed_paths(snapshot: Snapshot, changes: Iterable[Change]) -> Iter
 
 
 def take_over_closed_paths(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
-    """Removes the closed routes of other services whose paths `spec` now serves. Commit this together with `spec`."""
+    """Removes the routes with which other services refuse requests to paths that `spec` now serves.
+
+    Commit this together with `spec`."""
     named, changes = set(map(prefix_of, spec.routes)), list[Change]()
     for service in snapshot.services.with_domains(route.domain for route in spec.routes):
         if service.spec.name != spec.name:
@@ -55,9 +58,9 @@ def take_over_closed_paths(snapshot: Snapshot, spec: ServiceSpec) -> list[Change
 
 
 def drop_orphaned_closed_routes(snapshot: Snapshot, changes: list[Change]) -> list[Change]:
-    """Adds the changes that drop each closed route whose path no other route would serve any more.
+    """Adds the changes that drop each route that only refuses requests, if no other route would expose its path any more.
 
-    The steps of a deployment must not do that, because that other route may just be moving between services."""
+    The steps of a deployment must not call this, because that other route may just be moving between services."""
     if not changes or not any(is_closed(route) for each in snapshot.services.routed() for route in each.spec.routes):
         return changes
     routed = snapshot.with_changes(changes).services.routed()

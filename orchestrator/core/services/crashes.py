@@ -1,6 +1,6 @@
 """Recognizes crash loops from the history of a service's slots, for findings, updates and releases. Pure.
 
-A loop alternates between a running task and none. So the result does not depend on whether a task runs at the moment. A
+A loop alternates between a running task and none. So the result must not depend on whether a task runs at the moment. A
 loop lasts until a task has run clearly longer than those that crashed. This keeps the kind and the severity of its
 finding in `status` stable.
 """
@@ -128,9 +128,9 @@ def _first_crash_at(slot: Slot) -> float:
 
 
 def _fails_in_a_row(service: types.Service, task: types.Task, slot: Slot, now: float) -> bool:
-    """Whether the slot is in a loop, by the count of failures that delays restarts.
+    """Whether the slot is in a crash loop, judged by the count of consecutive failures that also delays restarts.
 
-    That count needs no history, and includes tasks that never start."""
+    That count needs no task history, and includes tasks that never start."""
     last = next(filter(exited_by_itself, reversed(slot)), None)
     if last is not None and last.status.state == types.TASK_STATE_COMPLETE and _is_exit_intended(service, last, slot):
         return False
@@ -147,9 +147,9 @@ def _is_exit_intended(service: types.Service, task: types.Task, slot: Slot) -> b
 
 
 def _crashes_again_and_again(task: types.Task, slot: Slot, now: float) -> bool:
-    """Whether the slot is in a loop, by its history.
+    """Whether the slot is in a crash loop, judged by its task history.
 
-    That also shows loops whose tasks run long enough to reset the count of `_fails_in_a_row`."""
+    The history also shows loops whose tasks run long enough to reset the count of consecutive failures."""
     opened = max((place for place, each in enumerate(slot) if each.opens_slot), default=0)
     history = [each for each in slot[opened:] if each.revision_id == task.revision_id]
     crashed = list(filter(has_crashed, history))

@@ -1,8 +1,8 @@
 """Says which version of a service last wrote to its data, and whether a rollback to an earlier one is safe. Pure.
 
 A new version of a database may convert its files, and the old version may then fail on them. A service is *undeclared*
-if nothing shows whether it is a database or an application. It gets the same care as a database, unless its node has
-seen that it only added files. Any version of an application can read its files.
+if nothing shows whether it is a database or an application. Such a service gets the same care as a database, unless its
+node has seen that it only added files. Any version of an application can read its files.
 """
 
 from collections.abc import Sequence
@@ -44,7 +44,7 @@ def spec_before_rename(snapshot: Snapshot, spec: types.ServiceSpec) -> types.Ser
 
 
 def last_writing_revision(snapshot: Snapshot, service: types.Service) -> types.ServiceRevision | None:
-    """The revision that may have written to the service's data last. If slots differ, the current or newest one."""
+    """The revision that may have written to the service's data last. If slots differ, the current or else the newest one."""
     slots = (_last_writer_in_slot(snapshot, service, tasks) for _, tasks in snapshot.tasks.slots(service.id))
     return max(filter(None, slots), key=lambda each: (each.id == service.revision_id, each.number), default=None)
 
@@ -54,8 +54,9 @@ def _last_writer_in_slot(
 ) -> types.ServiceRevision | None:
     """The revision that may have written last in this slot, or None.
 
-    Among the revisions of one version, it prefers one that became ready. It skips a task that only added files and
-    never became ready. It also skips a task of an abandoned revision if an older task kept running after it."""
+    Among revisions with the same image and command, one that became ready is preferred. Two kinds of tasks are skipped:
+    a task that only added files and never became ready, and a task of an abandoned revision if an older task kept
+    running after it."""
     last = None
     for task in reversed(slot):
         revision = snapshot.revisions.get(task.revision_id)
@@ -73,7 +74,7 @@ def _last_writer_in_slot(
 
 
 def may_have_written(task: types.Task) -> bool:
-    """Whether the task may have changed its data. The node's comparison of the files decides, if there is one.
+    """Whether the task may have changed its data. If its node compared the files before and after it, that result decides.
 
     Otherwise any task that may have started may have written, because databases convert files before they listen."""
     status = task.status
@@ -98,7 +99,7 @@ def was_outlived_by_older_task(task: types.Task, slot: Sequence[types.Task]) -> 
 
 
 def has_only_added_since(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
-    """Whether the tasks since the last one with the version of `earlier` have only added files, in every slot."""
+    """Whether the tasks of every slot have only added files, and changed none, since the version of `earlier` ran."""
     for _, slot in snapshot.tasks.slots(service.id):
         for task in filter(may_have_written, reversed(slot)):
             revision = snapshot.revisions.get(task.revision_id)
@@ -119,10 +120,10 @@ def has_been_ready(snapshot: Snapshot, service: types.Service) -> bool:
 
 
 def was_ready(task: types.Task, spec: types.ServiceSpec) -> bool:
-    """Whether the task became ready on its data.
+    """Whether the task became ready with its data, and its writes were not undone.
 
-    A task without checks and ports is reported as running at once. So it must not have exited within the monitor
-    period."""
+    A task without checks and ports is reported as running at once. Such a task was ready only if it did not exit within
+    the update's monitor period."""
     if task.status.data in (types.DATA_OUTCOME_UNCHANGED, types.DATA_OUTCOME_RESTORED):
         return False  # it left no trace
     container = spec.task.container

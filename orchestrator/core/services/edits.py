@@ -1,11 +1,11 @@
 """Separates one command's change of a service from the changes that other commands made after it. Pure.
 
 Each command and each requested release that changes a spec leaves an `Edit` on the service: who changed which settings.
-Automatic rollbacks leave none. An `OwnChange` is one command's or one release's view of these edits.
+Automatic rollbacks leave no edit. An `OwnChange` is one command's or one release's view of these edits.
 
 The change is *overtaken* if a later edit has changed one of its settings. It is *undone* if an automatic rollback has
-done that. Otherwise it is still in effect, even if other settings have changed. Commands that wait for an update use
-this, and so do rollbacks.
+done that. Otherwise it is still in effect, even if other settings have changed. Rollbacks need to know that, and so do
+commands that wait for an update.
 """
 
 from collections.abc import Iterable, Sequence
@@ -55,9 +55,9 @@ class OwnChange:
 
 
 def change_of_command(service: Service, version: int, revision_id: str = "") -> OwnChange:
-    """The change of the command that left the service at `version`, and at `revision_id` if that is known.
+    """The change that a command made, identified by the `version` and, if known, the `revision_id` that it gave the service.
 
-    If the command changed no setting, this returns the change before it, unless a rollback had replaced that
+    If the command changed no setting, this returns the previous command's change, unless a rollback had replaced that
     revision."""
     own = _last_edit_before(service, version)
     if own is None or revision_id not in ("", own.revision_id):
@@ -67,7 +67,7 @@ def change_of_command(service: Service, version: int, revision_id: str = "") -> 
 
 
 def change_of_release(snapshot: Snapshot, release: Release, service: Service) -> OwnChange:
-    """The change that a release made to the service. It includes the changes since the last release that succeeded."""
+    """The change that a release made to the service. Those of earlier releases since the last success are included."""
     earlier = (each for each in snapshot.releases.named(release.stack) if each.number < release.number)
     served = max((each.number for each in earlier if has_ever_served(each)), default=0)
     own = [edit for edit in service.edits if served < edit.release <= release.number]
@@ -83,10 +83,11 @@ def commands_since(service: Service, index: int) -> list[Edit]:
 
 
 def settings_changed_after_first_edit(service: Service, served: ServiceSpec) -> set[str]:
-    """Of the settings in which the tasks differ from `served`, returns those that follow-up edits have changed.
+    """The task settings that later commands changed, if several commands contributed to one update.
 
-    It looks at the last edit of each differing setting. It leaves out the earliest of these edits, and everything up to
-    the last one that a release made."""
+    `served` is the last spec that ran successfully. Each setting that differs from it belongs to the edit that changed
+    it last. The settings of the earliest such edit are left out, and so are those of the last release's edit and of all
+    before it."""
     differing = changed_in_tasks(served, service.spec)
     later: set[str] = set()
     for edit in reversed(service.edits):
@@ -105,7 +106,7 @@ def settings_of(edits: Iterable[Edit]) -> set[str]:
 def settings_last_changed_by_others(snapshot: Snapshot, service: Service, user: str) -> set[str]:
     """The names of the settings whose last edit was not by `user`. A rollback by `user` keeps them.
 
-    It leaves out the edits of the last release if a command has superseded it, because the rollback of that release
+    The edits of the last release are left out if a command has superseded that release, because the rollback of that release
     changes nothing."""
     last = snapshot.releases.last_of(service)
     abandoned = last.number if last and last.state == RELEASE_STATE_SUPERSEDED else None
@@ -159,7 +160,7 @@ def _last_edit_before(service: Service, version: int) -> Edit | None:
 
 
 def note_failure(service: Service, version: int, user: str, now: float) -> list[Change]:
-    """Records that the user's command has failed, which left the service at `version`."""
+    """Records that the user's command has failed. `version` is the version that the command gave the service."""
     changed = copy_of(service)
     edit = _last_edit_before(changed, version)
     if edit is None or edit.user != user or edit.release:
@@ -180,9 +181,9 @@ def is_failure_undone(snapshot: Snapshot, service: Service, failed: Edit) -> boo
 
 
 def forget_undone_failure(snapshot: Snapshot, service: Service, user: str, now: float) -> list[Change]:
-    """Returns the changes that forget the user's failed command, if that is undone already.
+    """Returns the changes that forget the user's failed command, if its change was rolled back already.
 
-    Call it after a rollback that was refused or had nothing to do. The user's next rollback is then an ordinary one."""
+    Call this after a rollback that was refused or had nothing to do. The user's next rollback is then an ordinary one."""
     failed = recent_failed_edit(service, user, now)
     if failed is None or not is_failure_undone(snapshot, service, failed):
         return []

@@ -26,7 +26,7 @@ def apply_failure_action(
 ) -> types.Service:
     """Returns a copy of the service that rolls back or is paused, as its failure action and its data allow.
 
-    `has_old_spec`: the update changed the task spec, and not only the ports."""
+    `has_old_spec` is true if the update changed the task spec, and not only the ports."""
     if service.update_status.state == types.UPDATE_STATE_ROLLBACK_STARTED:
         return with_update_paused(snapshot, service, reason, now)
     previous = rollback_target(snapshot, service)
@@ -49,10 +49,10 @@ def apply_failure_action(
 def undo_only_first_edit(
     snapshot: Snapshot, failed: types.Service, back: types.Service, now: float, ids: IdSource
 ) -> list[Change]:
-    """The changes that undo only the first edit, if a failed update contained the edits of several commands.
+    """The changes that undo only the first command's edit, if a failed update contained the edits of several commands.
 
-    They replace the full rollback to `back`. The later edits may be the cause, so they start a new update, which can
-    fail in turn. Empty if the full rollback applies."""
+    These changes replace the full rollback, whose result is `back`. The later edits may have caused the failure, so
+    they start a new update, which can fail in turn. Empty if the full rollback applies."""
     if back.update_status.state != types.UPDATE_STATE_ROLLBACK_STARTED:
         return []
     if not (kept := settings_changed_after_first_edit(failed, back.spec)):

@@ -41,6 +41,8 @@ from orchestrator.validation.services import check_kernel_names, check_mount_pla
 
 
 class Admitted(NamedTuple):
+    """The changes to the store that have passed the checks, and the warnings to show to the user."""
+
     changes: list[Change]
     warnings: Sequence[str] = ()
 
@@ -96,12 +98,11 @@ def admit(snapshot: Snapshot, proposal: Proposal) -> Admitted:
 def check_transaction(
     snapshot: Snapshot, changes: Collection[Change], teams: Collection[str] | None, *, has_signatures: bool = True
 ) -> None:
-    """Checks rights, signatures, quotas, quorums and the isolation of clones.
+    """Checks rights, image signatures, quotas, quorums and the isolation of cloned stacks, for a whole transaction.
 
-    Raises PermissionDenied, FailedPrecondition.
-
-    `teams` are the teams of the user who makes the changes. It is None for administrators and for the managers
-    themselves. `has_signatures` is false for a dry run whose images are verified afterwards."""
+    `teams` are the teams of the user who makes the changes, or None for administrators and for the managers themselves.
+    `has_signatures` is false for a dry run whose images are verified afterwards. Raises PermissionDenied,
+    FailedPrecondition."""
     if teams is not None:
         check_changes(snapshot, changes, teams)
     if has_signatures:

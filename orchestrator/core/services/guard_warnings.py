@@ -30,9 +30,10 @@ _network = lru_cache(maxsize=8192)(ip_network)  # each subnet of a route is comp
 
 
 def guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollback: bool = False) -> list[str]:
-    """Warns if a change removes a route's guard or lets requests bypass it, or if a rollback keeps a newer guard.
+    """Warns if a change removes a route's guard (`basic-auth`, `allow`, `login`) or lets requests bypass it.
 
-    `before` is empty for a new service. `snapshot` is the state before the change."""
+    A rollback gets a warning if it keeps a newer guard. `before` is empty for a new service. `snapshot` is the state
+    before the change."""
     old, new = before.spec, after.spec
     if not rollback and (old.routes, old.task.networks) == (new.routes, new.task.networks):
         return []
@@ -64,9 +65,9 @@ def trusted_subnet_warnings(snapshot: Snapshot, trusted: Iterable[str]) -> Itera
 
 
 def _spec_as_served(snapshot: Snapshot, before: Service, after: Service) -> ServiceSpec:
-    """The changed spec as the proxies will serve it.
+    """The changed spec with the routes that the proxies will really use.
 
-    A clone keeps the guards of its original stack, even if its Compose file leaves them out."""
+    A cloned stack keeps the `basic-auth`, `allow` and `login` of its original, even if its Compose file leaves them out."""
     if clone_owning(snapshot, after.spec.name) is None:
         return after.spec
     return spec_with_served_routes(snapshot.with_changes([Update(after) if before.id else Create(after)]), after.spec)
@@ -75,7 +76,7 @@ def _spec_as_served(snapshot: Snapshot, before: Service, after: Service) -> Serv
 def _lost_guard_warnings(snapshot: Snapshot, before: ServiceSpec, after: ServiceSpec) -> Iterator[str]:
     """Yields a warning for each kind of guard (`basic-auth`, `allow`, `login`) that routes lose.
 
-    Files and labels state whole routes. Flags remove only the guards that they name, which needs no warning."""
+    Only Compose files and labels cause it, because they state whole routes. Flags remove only the guards that they name."""
     if STACK_LABEL not in after.labels and not any(route.label for route in (*before.routes, *after.routes)):
         return
     routed = snapshot.services.with_domains(deciding_domains(before, after))

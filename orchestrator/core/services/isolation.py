@@ -1,4 +1,4 @@
-"""Keeps the clones of stacks isolated, whichever command writes to them or to their originals."""
+"""Keeps clones isolated, whichever command changes them. A *clone* is a stack that began with the data of its *original*."""
 
 from collections.abc import Collection, Iterator
 from copy import deepcopy
@@ -20,7 +20,7 @@ _CHECKED: Collection[Kind[Any]] = (kinds.SERVICE, kinds.NETWORK, kinds.VOLUME, k
 
 
 def take_domains_from_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
-    """Removes the domains of `spec` from the clones of its stack. Commit this together with `spec`."""
+    """Removes the domains of `spec` from the stacks that were cloned from its stack. Commit this together with `spec`."""
     domains, changes = {route.domain for route in spec.routes}, list[Change]()
     clones = (each for each in snapshot.table(kinds.STACK) if each.HasField("copy"))
     if not domains or not any(each.copy.source == spec.labels.get(STACK_LABEL) for each in clones):
@@ -39,7 +39,9 @@ def take_domains_from_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Chan
 
 
 def save_routes_in_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]:
-    """Saves the routes of a service that loses them all in its stack's clones, which still have its data."""
+    """Saves the routes of a service in the clones of its stack, when the service loses all its routes.
+
+    The clones need them, because they still have the service's data."""
     changes = list[Change]()
     for stack in snapshot.table(kinds.STACK):
         if stack.copy.source == spec.labels.get(STACK_LABEL) and stack.copy.source and not stack.copy.rehearsal_id:
@@ -52,7 +54,7 @@ def save_routes_in_clones(snapshot: Snapshot, spec: ServiceSpec) -> list[Change]
 
 
 def check_clones(before: Snapshot, changes: Collection[Change]) -> None:
-    """Raises FailedPrecondition if the changes give an object of a clone something that its isolation forbids."""
+    """Raises FailedPrecondition if the changes would break the isolation of a cloned stack."""
     if not any(stack.HasField("copy") for stack in before.table(kinds.STACK)):
         return
     after = before.with_changes(changes)

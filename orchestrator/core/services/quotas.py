@@ -1,10 +1,10 @@
-"""The quotas and limits of teams. Each transaction is checked as a whole, under the API's write lock, so requests
-cannot race past them.
+"""Checks the quotas and limits of teams.
 
-Only growth is refused. A team above its quota can still update and shrink its services, and failed updates roll back.
+Each transaction is checked as a whole, under the API's write lock, so requests cannot race past the check. Only growth
+is refused. A team above its quota can still update and shrink its services, and failed updates roll back.
 
-Clones of stacks never block a release. Previews may use the quota that production leaves free. Rehearsals, the trial
-runs of releases, have a separate allowance.
+Clones of stacks never block a release. *Previews*, the clones that run a branch, may use the quota that production
+leaves free. *Rehearsals*, the clones that try a release, have a separate allowance.
 """
 
 import math
@@ -88,9 +88,10 @@ def predict_quota_obstacles(
     services: Iterable[ServiceSpec],
     files: Iterable[tuple[Kind[Any], str, int]] = (),
 ) -> Iterator[Obstacle]:
-    """Yields what `check_quotas` would also refuse, so that a request that lacks rights shows all its problems at once.
+    """Yields each quota or limit of the team that these services and files would exceed.
 
-    `files` has the kind, name and size of each secret and config."""
+    A request that lacks rights never reaches `check_quotas`, and can show all its problems at once with this. `files`
+    has the kind, name and size of each secret and config."""
     total, use = Counter[str](), _Environment.PRODUCTION
     for kind, name, size in files:
         replaced = snapshot.table(kind).by_name(name)

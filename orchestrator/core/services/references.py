@@ -23,9 +23,9 @@ def link_declared_volumes(snapshot: Snapshot, container: types.ContainerSpec) ->
 
 
 def check_driver(mount: types.Mount, declared: types.VolumeSpec) -> None:
-    """Raises InvalidArgument if the mount names another plugin than the volume's declaration.
+    """Raises InvalidArgument if the mount names another plugin than the one that the managers store for the volume.
 
-    A declaration overrides a mount's options, but must not replace its plugin."""
+    The stored spec overrides a mount's options, but must not replace its plugin."""
     if mount.source == declared.name and plugin_of(mount.volume.spec) not in ("", plugin_of(declared)):
         raise InvalidArgument(
             f'volume "{declared.name}" is declared with the driver {declared.driver or DRIVER}, but mounted with '

@@ -1,6 +1,6 @@
 """Refuses several replicas with one local volume until the user says whether they share the files. Pure.
 
-`gate.admit` does not run this check, because only a user can answer. Rollbacks, clones and Docker's clients skip it.
+`gate.admit` does not run this check, because only a user can answer. Rollbacks, cloned stacks and Docker's clients skip it.
 The check also needs the whole deployment, and the ports of its images. A service that already runs this way may stay as
 it is, but it may not get more replicas.
 """
@@ -47,8 +47,7 @@ def check_canary_volumes(snapshot: Snapshot, service: Service) -> None:
 def snapshot_with_specs(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Snapshot:
     """A snapshot for `check_replica_volumes` in which the services have these specs.
 
-    Their domains become placeholders and their ingress ports are cleared, because other services may still hold
-    them."""
+    Their domains become placeholders and their ingress ports are cleared, because other services may still have them."""
     changes: list[Change] = []
     for spec in map(deepcopy, specs):
         for number, route in enumerate(spec.routes):

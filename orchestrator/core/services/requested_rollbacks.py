@@ -42,13 +42,13 @@ def roll_back_service(
     ids: IdSource,
     toggles: bool = False,
 ) -> Admitted:
-    """Restores the task spec of revision `number`, or of the `earlier_revision` if `number` is 0.
+    """Restores the task spec of revision `number`. If that is 0, it restores the last successful one before the current.
 
-    It always ends a canary. Without a number, it then does nothing else. Without a number, it also leaves a rollback
-    that is under way as it is. `toggles`: the service returns to the previous revision even if that was rolled back, as
-    in Docker.
+    A canary always ends. Without a number, a service with a canary gets no other change, and a rollback that is under
+    way continues unchanged. With `toggles`, the service returns to the previous revision even if that was rolled back,
+    as in Docker.
 
-    `restored_spec` says what else is restored. Raises FailedPrecondition, Conflict, NotFound."""
+    `restored_spec` says which other settings are restored. Raises FailedPrecondition, Conflict, NotFound."""
     check_updatable(service, version or service.meta.version)
     if service.HasField("canary") and number in (0, snapshot.revisions[service.revision_id].number):
         changed = copy_of(service)
@@ -73,7 +73,7 @@ def restore_previous_spec(
 ) -> Admitted | None:
     """Restores all settings from before the last update through Docker's API, as `docker service rollback` does.
 
-    Returns None if `roll_back_service` must answer instead. Raises what that raises."""
+    Returns None if the caller must use `roll_back_service` instead. Raises FailedPrecondition, Conflict, NotFound."""
     target = snapshot.revisions.get(service.previous_spec.revision_id)
     if (
         target is None
@@ -106,7 +106,7 @@ def undo_own_failure(
 ) -> Admitted | None:
     """Undoes only what the user's failed command has changed. This is the second half of `update || rollback`.
 
-    Returns None if `roll_back_service` must answer instead. Raises what that raises."""
+    Returns None if the caller must use `roll_back_service` instead. Raises FailedPrecondition, Conflict, NotFound."""
     if (failed := recent_failed_edit(service, user, now)) is None:
         return None
     own, name = change_of_command(service, failed.index + 1), service.spec.name
@@ -157,6 +157,7 @@ def _why_nothing_to_undo(snapshot: Snapshot, own: OwnChange, failed: types_pb2.E
 
 
 def _check_not_one_way(snapshot: Snapshot, service: types_pb2.Service, previous: types_pb2.ServiceRevision) -> None:
+    """Raises FailedPrecondition if a release since `previous` was approved as one-way: older versions fail on its data."""
     if one_way := snapshot.releases.one_way_between(previous, snapshot.revisions[service.revision_id]):
         raise FailedPrecondition(
             f'service "{service.spec.name}" failed with its previous version on the data of release {one_way.number}, '

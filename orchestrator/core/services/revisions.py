@@ -24,7 +24,7 @@ def next_revision(snapshot: Snapshot, service: Service, spec: ServiceSpec, ids: 
 
 
 def requires_new_tasks(new: ServiceRevision, old: ServiceRevision) -> bool:
-    """Whether the revisions differ so that new tasks must replace the old ones."""
+    """Whether the two revisions differ in a way that requires new tasks to replace the old ones."""
     after, before = _comparable_task_spec(new), _comparable_task_spec(old)
     if is_of_manifest(new.spec) or is_of_manifest(old.spec):
         after, before = deepcopy(after), deepcopy(before)

@@ -10,7 +10,9 @@ from orchestrator.core.store import Snapshot
 
 
 def with_role(snapshot: Snapshot, service: Service, new: Task) -> Task:
-    """Sets `new.role`, `new.is_application`, `new.is_sole_writer` and `new.lease`."""
+    """Tells a new task whether it is a database, whether it must be the only writer, and whether it needs a lease.
+
+    Changes and returns `new`."""
     new.role = role_of(snapshot, service).kind
     new.is_application = bool(volume_mounts(service.spec.task)) and sharing_of(snapshot, service) is Sharing.SHARED
     new.is_sole_writer = is_sole_writer(snapshot, service)

@@ -44,10 +44,10 @@ def remember_routes(revision: ServiceRevision, service: Service) -> list[Change]
 def restored_spec(
     snapshot: Snapshot, service: Service, target: ServiceRevision, *, takes_closed: bool = False
 ) -> tuple[ServiceSpec, str]:
-    """The spec after a rollback to `target`, and why the routes cannot be restored, if so. They then stay as they are.
+    """Returns the spec after a rollback to `target`, and the reason if its routes cannot be restored.
 
-    `takes_closed`: the closed routes of other services are no conflict, because the caller commits the changes of
-    `gate.admit`, which remove them."""
+    In that case the routes stay as they are. With `takes_closed`, routes with which other services only refuse requests
+    are no conflict. The caller must then commit the changes of `gate.admit`, which remove those routes."""
     kept = deepcopy(service.spec)
     kept.task.CopyFrom(target.spec.task)
     keep_quorum(kept, service.spec)
@@ -62,7 +62,7 @@ def restored_spec(
 
 
 def restored_whole_spec(snapshot: Snapshot, service: Service, before: ServiceSpec) -> tuple[ServiceSpec, str]:
-    """Like `restored_spec`, but it restores all settings of `before`.
+    """Returns the spec after a rollback of all settings to `before`, and the reason if its routes cannot be restored.
 
     The caller must commit the changes of `gate.admit`."""
     restored = deepcopy(before)
@@ -144,7 +144,9 @@ def _with_current_guards(snapshot: Snapshot, route: Route, serving: Route) -> Ro
 
 
 def _changed_since(updated: Route | None, current: Route | None) -> bool:
-    """Whether users changed a route after the update. New guards are ignored, because a rollback always keeps them."""
+    """Whether users changed a route after the update.
+
+    A new `basic-auth`, `allow` or `login` is ignored, because a rollback always keeps those."""
     if updated is None or current is None:
         return updated != current
     expected = with_guards_of(updated, current)

@@ -36,7 +36,7 @@ def check_secrets(
 ) -> None:
     """Checks the contents of the secrets of new and changed routes. Reading a key is slow, so call it in a thread.
 
-    `skipped` are names of secrets. Raises InvalidArgument, NotFound."""
+    The secrets whose names are in `skipped` are not checked. Raises InvalidArgument, NotFound."""
     new = types.ServiceSpec(name=spec.name, routes=[route for route in spec.routes if route not in before.routes])
     resolve_route_secrets(snapshot, new)
     for id_ in {secret.id for secret in route_secrets(new.routes) if secret.name not in skipped}:

@@ -11,7 +11,7 @@ from orchestrator.core.store import Snapshot, kinds
 def check_new_variables(snapshot: Snapshot, spec: ServiceSpec, before: ServiceSpec) -> None:
     """Raises InvalidArgument if a secret is no valid value for its variable.
 
-    It checks only the variables that `before` lacks, or has from another version of their secret."""
+    Only the variables that `before` lacks, or has from another version of their secret, are checked."""
     known = _variables(before)
     for variable in _variables(spec):
         if variable not in known:

@@ -1,7 +1,7 @@
 """Reads the site watch: the period in which failing requests to a stack's domains can fail an update. Pure.
 
-`controllers.site_judging` writes the baseline and the verdict. The controllers record when the last old task has
-stopped, and then wait for the verdict.
+`controllers.site_judging` records how requests fared before the update, and the *verdict*: whether the update broke
+them. The controllers record when the last old task has stopped, and then wait for the verdict.
 """
 
 from math import inf
@@ -17,12 +17,14 @@ MAX_EXTENSION = 40.0  # seconds that the watch goes on while requests fail; enou
 
 
 def watch_of(service: Service) -> SiteWatch | None:
-    """The watch of the stack's domains that belongs to the service's current update, or None."""
+    """The state of the period in which failing requests to the stack's domains can fail the current update, or None."""
     return service.site_watch if service.site_watch.revision_id == service.revision_id else None
 
 
 def watch_ends_at(service: Service) -> float:
-    """The wall-clock time at which the watch of the domains ends if no request fails. Infinite while old tasks run."""
+    """The wall-clock time until which failing requests to the stack's domains can fail the update.
+
+    Infinite while old tasks run. The period is extended if requests fail."""
     watch = service.site_watch
     if not watch.HasField("old_stopped_at"):
         return inf
@@ -30,7 +32,7 @@ def watch_ends_at(service: Service) -> float:
 
 
 def find_last_stop(snapshot: Snapshot, service: Service, now: float) -> float:
-    """When the last old task stopped that callers may have been connected to. `now` if the history has lost the old tasks."""
+    """When the last old task that may have had clients stopped. `now` if the task history no longer has the old tasks."""
     began = seconds_of(service.update_status.started_at)
     ended = (task for task in snapshot.tasks.of_service(service.id) if is_ended(task))
     old = [task for task in ended if seconds_of(task.status.recorded_at) >= began]

@@ -31,7 +31,7 @@ MIN_MANAGERS = 3
 
 
 def is_sole_writer(snapshot: Snapshot, service: Service) -> bool:
-    """Whether only one task of the service or its pod may write to its shared storage, such as a database on NFS.
+    """Whether only one task of the service or its sidecars may write to its shared storage, such as a database on NFS.
 
     False if a local volume keeps the tasks on their node anyway."""
     pod = _pod_of(snapshot, service)
@@ -66,7 +66,7 @@ def needs_lease(snapshot: Snapshot, service: Service) -> bool:
 
 
 def order_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
-    """Says that start-first has no effect, if the change adds that order or replaces tasks.
+    """Warns that start-first has no effect on this service, if the change sets that order or replaces tasks.
 
     Singletons have their own warning."""
     spec = new.spec
@@ -86,7 +86,7 @@ def order_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[s
 
 
 def lease_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
-    """Asks for the label `swarm.database` if a service of unknown kind begins to have one replica on shared storage."""
+    """Asks for the label `swarm.database` if a possible database begins to have one replica on shared storage."""
     storage = _shared_volume_of_single_replica(snapshot, new)
     is_news = storage and storage != _shared_volume_of_single_replica(snapshot, old)
     if is_news and role_of(snapshot, new).is_undeclared and not never_overlaps_tasks(snapshot, new):
@@ -104,7 +104,7 @@ def _shared_volume_of_single_replica(snapshot: Snapshot, service: Service) -> st
 
 
 def _pod_of(snapshot: Snapshot, service: Service) -> Sequence[Service]:
-    """The services of the pod, the main service first. Only the service itself if it is in no pod."""
+    """The service and those whose tasks run as one unit with it, the main service first."""
     pod = pod_of(snapshot, service.id)
     return (service,) if pod is None else (pod.main, *pod.sidecars)
 

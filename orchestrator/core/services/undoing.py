@@ -34,6 +34,8 @@ class UndoReason(NamedTuple):
 
 
 class Undone(NamedTuple):
+    """The service after a change was undone, and the new revisions that must be stored with it."""
+
     service: Service
     revisions: list[Change]  # new ones, which must be written with it
 
@@ -116,10 +118,10 @@ def _revision_with_same_tasks(
 
 
 def _rolled_back_numbers(snapshot: Snapshot, service: Service, back: ServiceRevision) -> list[int]:
-    """The new `Service.rolled_back_revisions`, which further rollbacks skip, once the service returns to `back`.
+    """The numbers of the revisions that further rollbacks must skip, once the service returns to the revision `back`.
 
-    These are the numbers of the successful revisions after `back`, and those that were in the list already. If `back`
-    is a new revision, the stored one that differs from it only by a restart takes its place."""
+    These are the successful revisions after `back`, and those in `Service.rolled_back_revisions` already. If `back` is
+    a new revision, the stored one that differs from it only by a restart takes its place."""
     alike = (each for each in snapshot.revisions.of_service(service.id) if not changed_in_tasks(each.spec, back.spec))
     origin = snapshot.revisions.get(back.id) or _newest(alike)
     first = origin.number + 1 if origin else snapshot.revisions[service.revision_id].number

@@ -29,7 +29,7 @@ from orchestrator.core.store.states import is_serving
 from orchestrator.core.volumes.anonymous import written_path
 
 DEFAULT_MONITOR = 5.0  # seconds
-HURRIED_SLOTS = 4  # a rollback that hurries takes this many slots at once, or about this many rounds
+HURRIED_SLOTS = 4  # an urgent rollback replaces this many slots at once, or all slots in about this many batches
 
 METRICS_PORTS = range(9100, 10000)  # of Prometheus's exporters; workers have them too
 
@@ -64,18 +64,18 @@ def _may_be_used_as_job(snapshot: Snapshot, spec: types.ServiceSpec) -> bool:
 
 
 def failure_action(snapshot: Snapshot, spec: types.ServiceSpec) -> types.FailureAction.ValueType:
-    """The service's failure action for updates. If it sets none and has safe defaults, that is a rollback."""
+    """The service's failure action for updates. If it sets none and the swarm's defaults apply, that is a rollback."""
     if not spec.update.failure_action and has_safe_defaults(snapshot, spec):
         return types.FAILURE_ACTION_ROLLBACK
     return spec.update.failure_action
 
 
 def default_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrder.ValueType:
-    """The default order of the service's updates, rollbacks and moves.
+    """Whether the service's updates, rollbacks and moves start the new task first or stop the old one first, by default.
 
-    If it is unspecified, updates stop first, but rebalancing and the shutdown of a host start first. That also suits a
-    service without a stack or a route. The managers cannot see its clients, so it may serve requests although it looks
-    like a worker."""
+    If the result is unspecified, updates stop first, but rebalancing and the shutdown of a host start first. A service
+    without a stack or a route gets that result instead of stop-first. The managers cannot see its clients, so it may
+    serve requests although it looks like a worker."""
     spec = service.spec
     if forms_quorum(snapshot, service):
         return types.UPDATE_ORDER_STOP_FIRST  # two tasks of a slot would claim to be the same member
@@ -99,7 +99,7 @@ def effective_update(snapshot: Snapshot, service: types.Service) -> types.Update
 
 
 def would_start_first(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether its updates start first as long as no task has written to an anonymous volume."""
+    """Whether the service's updates start the new task first, as long as no task has written to an anonymous volume."""
     order = service.spec.update.order or default_order(snapshot, service)
     is_allowed = not (is_singleton(service.spec) or always_stops_first(snapshot, service))
     return order == types.UPDATE_ORDER_START_FIRST and is_allowed
@@ -121,20 +121,21 @@ def client_ports(task: types.Task) -> set[int]:
 
 
 def has_sidecar_outside_pod(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether the service has a sidecar outside a pod.
+    """Whether another service uses this one's network namespace, but its tasks are not replaced together with this one's.
 
-    That sidecar joins a new task only after the old one has exited. The open ports may be its own."""
+    Such a sidecar joins a new task only after the old one has exited. The open ports may be the sidecar's own."""
     users = snapshot.services.using_network_of(service.spec.name)
     return any(main_of(snapshot, other.id) is None for other in users)
 
 
 def must_stop_first(sidecar: types.Service) -> bool:
-    """Whether this sidecar forces its pod to stop the old task first, whatever the order of the main service."""
+    """Whether this sidecar forces its main service to stop the old task first, whatever that service's update order is."""
     is_allowed = sidecar.spec.update.order == types.UPDATE_ORDER_START_FIRST
     return is_singleton(sidecar.spec) or (not is_allowed and any(_exclusive_uses(sidecar.spec.task)))
 
 
 def _exclusive_uses(task: types.TaskSpec) -> Iterator[str]:
+    """Yields a phrase for each thing that two such tasks could not safely use at once, as in `uses a device`."""
     for mount in shared_mounts(task.container.mounts):
         yield f"writes to {'volume ' if mount.type == types.MOUNT_TYPE_VOLUME else ''}{mount.source}"
     kinds_of_resources = (each.kind for each in (*task.reservations.generic, *task.reservations.shared))
@@ -229,8 +230,8 @@ def seconds_before_replacing(service: Service) -> float:
 def slots_at_once(service: Service, slots: int) -> int:
     """In how many slots the update or rollback in force may prepare or start new tasks at the same time.
 
-    While most requests fail, a rollback takes several slots, unless the user has chosen a number. It does not take all,
-    because their old tasks may still run."""
+    While most requests fail, a rollback replaces several slots at once, unless the user has set a parallelism. It does
+    not replace all at once, because their old tasks may still run."""
     config = active_update_config(service)
     may_widen = is_urgent_rollback(service) and not config.parallelism and not service.spec.ordered
     return max(parallelism(config, slots), max(HURRIED_SLOTS, slots // HURRIED_SLOTS) if may_widen else 1)

@@ -1,7 +1,7 @@
-"""Gives a new task what its data needs: a stable host name, time to start, and a snapshot before a new version. Pure.
+"""Gives a new task what its data needs: a stable host name, time to start, and a volume snapshot before a new version. Pure.
 
-`agent.tasks.data` takes the snapshots that a failure restores, and reports what the new version did to the files.
-`agent.tasks.snapshots` takes those that only a user can restore.
+`agent.tasks.data` takes the volume snapshots that a failed update restores, and reports what the new version did to the
+files. `agent.tasks.snapshots` takes those that only a user can restore.
 """
 
 import re
@@ -35,7 +35,7 @@ class DataSettings:
         self._has_data = self._role is not None and has_data(snapshot, service)
 
     def applied_to(self, new: types.Task) -> types.Task:
-        """Sets `new.hostname`, `new.is_database`, its start timeout, `new.upgrade` and `new.snapshot_at`."""
+        """Gives a new task its host name, its start timeout, and orders for a volume snapshot. Changes and returns `new`."""
         snapshot, service, role = self._snapshot, self._service, self._role
         if role is None:
             return new
@@ -58,15 +58,15 @@ class DataSettings:
         return new
 
     def _protect(self, new: types.Task, role: Role, ready: types.Task | None, attempts: Sequence[types.Task]) -> None:
-        """Gives the first task of a new version a snapshot of its data, and the ports that it must open to be ready.
+        """Gives the first task of a new version a volume snapshot, and the ports that it must open to be ready.
 
-        `attempts` are the slot's tasks since the last `ready` one."""
+        `ready` is the slot's last task that became ready, and `attempts` are the tasks since."""
         snapshot, service = self._snapshot, self._service
         may_restore = role.is_database or (role.is_undeclared and not _shares_volume(snapshot, service))
         if self._has_data and may_restore:
             new.upgrade.CopyFrom(_upgrade(snapshot, service, new, attempts))
         elif self._has_data and _gets_release_snapshot(snapshot, service, new, attempts):
-            # No snapshot of a database has this name.
+            # A volume snapshot is named after its time. No database's snapshot has this one.
             new.snapshot_at.seconds = _released_at(snapshot, service, new) - 1
         if role.is_application:
             return
@@ -80,7 +80,7 @@ class DataSettings:
 def _history(service: types.Service, new: types.Task, slot: Sequence[types.Task]) -> list[types.Task]:
     """The slot's tasks that show the state of its data.
 
-    It leaves out a task that ended while an older one kept running, unless `new` is a retry of that task."""
+    A task that ended while an older one kept running is left out, unless `new` is a retry of that task."""
     began = seconds_of(service.update_status.started_at)
     retried = {
         task.id for task in slot if task.revision_id == new.revision_id and seconds_of(task.meta.created_at) >= began
@@ -89,7 +89,9 @@ def _history(service: types.Service, new: types.Task, slot: Sequence[types.Task]
 
 
 def _shares_volume(snapshot: Snapshot, service: types.Service) -> bool:
-    """Whether other tasks write to one of its named volumes. A snapshot of that could never be restored."""
+    """Whether other tasks write to one of the service's named volumes.
+
+    A volume snapshot could then never be restored."""
     names = {name for name in written_volumes(service.spec) if ".Task.Slot" not in name}
     others = (each for name in names for each in snapshot.services.may_mount(name) if each.id != service.id)
     return bool(names) and (
@@ -104,9 +106,9 @@ def _spec_of(snapshot: Snapshot, task: types.Task) -> types.ServiceSpec:
 def _upgrade(
     snapshot: Snapshot, service: types.Service, new: types.Task, attempts: Sequence[types.Task]
 ) -> types.DataUpgrade:
-    """Decides whether a new task snapshots its data, and whether it restores it after a failure.
+    """Decides whether a new task takes a volume snapshot before it starts, and whether a failure restores that snapshot.
 
-    Retries take no snapshots, which would displace the good one."""
+    Retries take no volume snapshots, which would displace the good one."""
     for task in reversed(attempts):
         is_repeated = task.revision_id == new.revision_id and task.status.data == types.DATA_OUTCOME_UNCHANGED
         if is_repeated or databases.may_have_written(task):
@@ -117,7 +119,7 @@ def _upgrade(
     is_over = is_paused(service) or service.update_status.state == types.UPDATE_STATE_COMPLETED
     rolls_back = failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK and not is_over
     upgrade = types.DataUpgrade(takes_snapshot=True, restores=rolls_back and not quorum_of(service.spec))
-    # The files that the last attempt has set aside may have the name of this second, or of the next.
+    # The files that the last attempt has saved may be named after this second, or the next.
     upgrade.snapshot_at.seconds = new.status.at.seconds + 2 * bool(attempts)
     return upgrade
 
@@ -125,9 +127,9 @@ def _upgrade(
 def _gets_release_snapshot(
     snapshot: Snapshot, service: types.Service, new: types.Task, attempts: Sequence[types.Task]
 ) -> bool:
-    """Whether the volumes get snapshots that all tasks of the release share.
+    """Whether the service's volumes get the volume snapshot that is taken once for all tasks of the release.
 
-    Rollbacks and retries take no snapshots, which would displace the good one."""
+    Rollbacks and retries take none, because it would displace the good one."""
     is_retry = any(task.revision_id == new.revision_id and databases.may_have_written(task) for task in attempts)
     is_return = is_rollback(service) and new.revision_id == service.revision_id
     return not (is_retry or is_return or _declines_snapshots(service.spec) or clone_owning(snapshot, service.spec.name))
@@ -148,7 +150,7 @@ def _declines_snapshots(spec: types.ServiceSpec) -> bool:
 
 
 def snapshot_warnings(snapshot: Snapshot, old: types.Service, spec: types.ServiceSpec) -> Iterator[str]:
-    """Warns if a service gets a new version without a snapshot of all its data."""
+    """Warns if a service gets a new version, and some of its data gets no volume snapshot before that."""
     if not (databases.may_be_database(spec) and databases.is_other_version(old.spec, spec)):
         return
     if _declines_snapshots(spec) and not databases.may_convert_data(snapshot, old):

@@ -37,7 +37,7 @@ from orchestrator.core.store.states import has_run, is_ended, is_serving, is_unr
 from orchestrator.core.store.task_table import slot_key
 
 MAX_FAILURES_IN_A_ROW = 5  # a change has failed if this many tasks of one slot exit in a row, which takes at least 7 s
-MAX_RETRIES = 20  # after passing failures; the history of a slot may be too short to show when they began
+MAX_RETRIES = 20  # after transient failures; the history of a slot may be too short to show when they began
 _TRANSIENT_CAUSES = (types.TASK_CAUSE_HOST_RESTARTED, types.TASK_CAUSE_IMAGE_UNDELIVERED)
 
 # ------------------------------------------------------------------------------------------------------ has it failed?
@@ -67,7 +67,7 @@ def _has_crashed_in_update(service: types.Service, task: types.Task) -> bool:
 def crash_after_update(snapshot: Snapshot, service: types.Service, before: types.UpdateStatus) -> str:
     """Says which task has crashed since the update completed, if that fails the update. Otherwise empty.
 
-    Only the update's release asks this, while it still waits for other services.
+    Only the release of a stack calls this, while it still waits for its other services.
 
     `before` is the update status right after the release changed the service."""
     status = service.update_status
@@ -126,8 +126,8 @@ def start_failure(
 ) -> str:
     """Why a service does not converge outside of an update, for example after it was created. Empty if it still may.
 
-    Both lists have the newest task of some slots. The tasks in `ended` have failed for good. They are reported only if
-    the `pending` ones show no failure."""
+    Both lists have the newest task of some slots. The tasks in `ended` have failed for good. Those are reported only if
+    the `pending` tasks show no failure."""
     for task in pending:
         if task.status.state == types.TASK_STATE_STARTING and task.status.error:
             return f"task {_name(task)} is {task.status.error}"
@@ -194,7 +194,7 @@ def last_served_revision_id(snapshot: Snapshot, service: types.Service) -> str:
 
 
 def served_revisions_with(snapshot: Snapshot, service: types.Service, revision_id: str) -> Sequence[int]:
-    """Returns `Service.served_revisions` with this revision added."""
+    """The numbers of the revisions that have run successfully (`Service.served_revisions`), with this revision added."""
     revision = snapshot.revisions.get(revision_id)
     if revision is None:
         return service.served_revisions
@@ -204,7 +204,7 @@ def served_revisions_with(snapshot: Snapshot, service: types.Service, revision_i
 def served_by_revision(snapshot: Snapshot, service: types.Service) -> dict[str, bool]:
     """Whether each revision has run successfully, by its id.
 
-    It leaves out the canary, and the revisions before the first known success. A revision whose update has paused is no
+    The canary is left out, and so are the revisions before the first known success. A revision whose update has paused is no
     success, even if a later rollback must return to it for the sake of its data."""
     has_begun = any(map(has_run, snapshot.tasks.of_service(service.id)))
     last = (
@@ -230,6 +230,9 @@ def crashing_release(snapshot: Snapshot, service: types.Service) -> Release | No
 
 
 def _has_served(snapshot: Snapshot, service: types.Service) -> bool:
+    """Whether a later rollback should return to the current revision, and not to the one before it.
+
+    It should if the revision has run successfully, or if it may have converted the service's data."""
     if (
         may_convert_data(snapshot, service)
         and has_opened_data(snapshot, service)

@@ -3,9 +3,10 @@
 The rule: a task starts without its earlier data only if a user has asked for exactly that. Begin with `locations`, which says
 where the data of a slot is. `core.controllers.volumes` carries out the moves.
 
-Three records say where data is. A node's report, with `Node.given`, says which contents it has and whether to
-trust it. `Volume.home` names the volume's *primary node*, the only one on which its tasks run. A slot's tasks show
-where its other volumes and directories are, and `Service.slot_data` stores only what no task can show.
+*Contents* are one set of a volume's files: a node's own volume, a copy on another node, or a backup. Three records say
+where data is. A node's report, with `Node.given`, says which contents it has and whether to trust it. `Volume.home`
+names the volume's *primary node*, the only one on which its tasks run. A slot's tasks show where its other volumes and
+directories are, and `Service.slot_data` stores only what no task can show.
 
     where data is
         locations                       the one answer for a slot, from all of the following

@@ -1,6 +1,7 @@
 """The last check before a task gets a node: would it find the current contents of all its volumes there?
 
-Every way of choosing a node passes this check, so no task starts with outdated contents, or with none if some are known.
+*Contents* are one set of a volume's files: a node's own volume, a copy, or a backup. Every way of choosing a node
+passes this check, so no task starts with outdated contents, or with none if some are known.
 """
 
 from swarm.specs.storage.volumes import has_primary, plugin_of
@@ -51,10 +52,10 @@ def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
 def _node_with_contents(
     snapshot: Snapshot, task: Task, source: str, node: Node, known_id: str | None, *, is_new: bool
 ) -> str:
-    """The id of another node that has the slot's contents of the volume `source`, or an empty string.
+    """The id of another node that has the slot's files of the volume `source`. Empty if the task may start on `node`.
 
-    `known_id` is the node where the slot last had them. `is_new`: the slot has not used the volume yet, and is the
-    service's only one, or has a directory on `node`."""
+    `known_id` is the node where the slot last had them. `is_new` is true if the slot has not used the volume yet, and
+    either is the service's only slot or has a host directory on `node`."""
     found = candidates(snapshot, in_slot(source, task.service_name, task.slot))
     own = contents_on_node(found, node.id, own=True)
     if own is not None and not own.is_empty and (is_new or own.is_standalone):
@@ -69,7 +70,7 @@ def _node_with_contents(
 
 
 def _target_on_file_server(snapshot: Snapshot, spec: TaskSpec) -> str:
-    """The target of a writable mount with a plugin, or a remote device such as `HOST:/PATH`. Empty if there is none."""
+    """The container path of a writable mount that uses a plugin or a remote device (`HOST:/PATH`). Empty if there is none."""
     for mount in spec.container.mounts:
         for volume in (mount.volume.spec, volume_named(snapshot, mount.source).spec):
             device = volume.options.get("device", "")

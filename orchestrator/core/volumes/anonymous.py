@@ -1,11 +1,13 @@
 """Finds the anonymous volumes that the next task of a slot inherits, and says how long it waits for them.
 
-Each task's status names all volumes of its slot. So the last task that held the slot tells which they are, and where,
-unless they were moved since. A slot that starts elsewhere gets volumes with other names, and the old ones stay.
+Each task's status names all anonymous volumes of its slot. So the *holder*, the task that has the slot's data or had it
+last, tells which they are. They are on its node, unless they were moved since. A slot that starts elsewhere gets
+volumes with other names, and the old ones stay.
 
 There are two exceptions, and neither applies to a database. A new image does not inherit a volume that tasks wrote only
-while they started. Interchangeable replicas inherit nothing, and start empty. `discarding` sets those volumes aside,
-which keeps them for a while so that a rollback can restore them.
+while they started. *Interchangeable* replicas, which have no identity of their own, inherit nothing and start empty. A
+volume that no task inherits is *set aside* (`discarding`): it stays unused for a while, so that a rollback can restore
+it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -57,8 +59,8 @@ class InheritedVolume(NamedTuple):
 
     volume: AnonymousVolume
     node_id: str
-    holder: Task  # without an id if a rollback takes the volume back
-    binds: bool  # false if the service has other files at the path by now, or can do without them
+    holder: Task  # the task that had it last; without an id if a rollback takes the volume back
+    binds: bool  # whether the slot must run on that node; false if the service no longer needs these files
 
     @property
     def name(self) -> str:
@@ -84,9 +86,9 @@ def has_used_volumes(task: Task) -> bool:
 
 
 def are_interchangeable(snapshot: Snapshot, service: Service) -> bool:
-    """Whether the service's replicas start with empty anonymous volumes, unless it is a database.
+    """Whether the service's replicas have no identity of their own, so that new ones may start with empty anonymous volumes.
 
-    For a sidecar, the replicas of its main service decide."""
+    For a sidecar, the replicas of its main service decide. A database inherits its volumes whatever the result is."""
     return has_interchangeable_replicas((main_of(snapshot, service.id) or service).spec)
 
 
@@ -96,6 +98,7 @@ def is_database_task(service: Service, task: Task) -> bool:
 
 
 def _is_always_inherited(service: Service, task: Task, volume: AnonymousVolume) -> bool:
+    """Whether the slot's next task inherits the volume whatever its image: it has lasting data, or belongs to a database."""
     return volume.writes == AnonymousVolume.WRITES_UNSPECIFIED or is_database_task(service, task)
 
 
@@ -170,7 +173,9 @@ def inherited_by_task(snapshot: Snapshot, task: Task) -> list[InheritedVolume]:
 
 
 def required_by_service(snapshot: Snapshot, service: Service) -> Iterator[InheritedVolume]:
-    """The anonymous volumes that keep the service's slots on their nodes, if a node reports them. Without sidecars."""
+    """The anonymous volumes that keep the service's slots on their nodes.
+
+    The result has only volumes that a node reports, and none of the service's sidecars."""
     for key, _ in snapshot.tasks.slots(service.id) if has_anonymous_data(snapshot, service) else ():
         yield from (
             each
@@ -217,10 +222,10 @@ def _replaced_targets(snapshot: Snapshot, service: Service, task: Task) -> set[s
 def _restored_by_rollback(
     snapshot: Snapshot, service: Service, tasks: Sequence[Task], *, is_first: bool
 ) -> list[InheritedVolume]:
-    """The set-aside anonymous volumes that a rollback gives back to the last of a slot's `tasks`.
+    """The unused anonymous volumes (`Node.set_aside`) that a rollback gives back to the last of a slot's `tasks`.
 
-    These are the last volumes of the revision to which the rollback returns, or of the removed service that it has
-    created again."""
+    These are the last volumes of the revision to which the rollback returns, or of the removed service that the
+    rollback has created again."""
     task = tasks[-1]
     is_recreated = is_first and bool(service.predecessor_id)
     has_returned = len(tasks) > 1 and tasks[-2].revision_id != task.revision_id
@@ -252,8 +257,8 @@ def _restored_by_rollback(
 def names_not_inherited(snapshot: Snapshot, service: Service) -> Iterator[str]:
     """The names of the anonymous volumes that the service's next tasks are not meant to inherit.
 
-    Their tasks may still run. This leaves out the volumes that a task would have inherited if their node had been
-    up."""
+    The tasks that use these volumes may still run. A volume that a task missed only because its node was down is not
+    listed."""
     for key, tasks in snapshot.tasks.slots(service.id):
         named: dict[str, bool] = {}
         for task in tasks:
@@ -265,7 +270,7 @@ def names_not_inherited(snapshot: Snapshot, service: Service) -> Iterator[str]:
 
 
 def unneeded_volume_names(snapshot: Snapshot, node: Node, names: Iterable[str]) -> set[str]:
-    """The anonymous volumes among `names` that are discarded or set aside on the node, or whose service is removed.
+    """The anonymous volumes among `names` that the node will delete, now or after a while, or whose service is removed.
 
     A drain does not move them, and `discarding` removes their `Volume` objects. Both use this function, or each would
     undo the other's work."""
@@ -282,7 +287,7 @@ def unneeded_volume_names(snapshot: Snapshot, node: Node, names: Iterable[str]) 
 
 
 def names_set_aside_on_stop(snapshot: Snapshot, node: Node) -> set[str]:
-    """The names of the anonymous volumes that will be set aside when the node's tasks stop."""
+    """The names of the anonymous volumes that no task will inherit when the node's tasks stop."""
     owners = {task.service_id for task in snapshot.tasks.on_node(node.id) if task.status.anonymous_volumes}
     return {name for each in map(snapshot.services.get, owners) if each for name in names_not_inherited(snapshot, each)}
 
@@ -302,9 +307,9 @@ def has_anonymous_data(snapshot: Snapshot, service: Service) -> bool:
 
 
 def written_path(snapshot: Snapshot, service: Service) -> str:
-    """The path of an anonymous volume with data that the next task of the service or a sidecar inherits. Or empty.
+    """The container path of an anonymous volume with data that the next task of the service or a sidecar inherits.
 
-    It also looks at earlier tasks, because a program may write only when it stops."""
+    Empty if there is none. Earlier tasks are examined too, because a program may write only when it stops."""
     for one in (service, *sidecars_of(snapshot, service.id)):
         if snapshot.nodes.with_anonymous_volumes(one.id) and keeps_anonymous_volumes(one.spec):
             slots = [(task_holding_data(tasks) or Task(), tasks) for _, tasks in snapshot.tasks.slots(one.id)]
@@ -336,7 +341,7 @@ def awaited_volumes(snapshot: Snapshot, task: Task, now: float) -> list[Inherite
 
 
 def awaited_until(snapshot: Snapshot, each: InheritedVolume) -> float:
-    """The wall-clock time from which a slot may start without the volume."""
+    """The wall-clock time from which a slot may start without this anonymous volume. Infinite if it must keep waiting."""
     node = snapshot.nodes.get(each.node_id)
     if node is None:
         return 0.0

@@ -5,9 +5,10 @@ a node that the constraints of all allow, and the others follow it.
 
 The replicas of an application are linked to each other in the same way (`replicas`).
 
-Some links are only a preference, and do not extend to further services: caches, and the volumes of global services, of
-services that ask to spread, and of databases with several replicas. Services of one stack whose volumes have copies
-also prefer one node, so that these volumes fail over to one moment (`sets`).
+Services that must share a node are *linked*. Some links are only a preference, and do not extend to further services:
+caches, and the volumes of global services, of services that ask to spread, and of databases with several replicas.
+Services of one stack whose volumes have copies also prefer one node, so that these volumes fail over to one moment
+(`sets`).
 """
 
 from collections import Counter, defaultdict
@@ -38,7 +39,7 @@ from orchestrator.core.volumes.slots import local_volumes
 
 
 class Services(NamedTuple):
-    """A set of services, with what is needed to tell whether they run on a node."""
+    """Where a set of services runs: the revisions whose tasks show their nodes, or else the node with their data."""
 
     ids: frozenset[str] = frozenset()
     revisions: frozenset[str] = frozenset()  # those that mount the volumes; tasks of earlier ones may be anywhere
@@ -64,7 +65,7 @@ class Companions(NamedTuple):
         return self.linked.last_node if len(self.linked.ids) == 1 else ""
 
     def distance(self, found: NodeTally) -> int:
-        """A penalty for a node that is apart from the services with the same volumes. The best nodes get 0."""
+        """Rates a node for a task: 0 if the services with the same volumes run there, and more the worse the node suits."""
         if found.node.id in self.taken:
             return 8
         if not (self.direct.ids or self.linked.ids):
@@ -73,7 +74,7 @@ class Companions(NamedTuple):
         return 4 * (not self.linked.are_on(found)) + 2 * (not self.direct.are_on(found)) + (not suits_all)
 
     def distance_from_copied(self, found: NodeTally) -> int:
-        """A penalty for a node without the stack's other volumes with copies, which should fail over together."""
+        """Rates a node for a task: 0 if it has the stack's other volumes with copies, so that all can fail over together."""
         if not self.copied.ids:
             return 0
         suits_all = all(constraint.allows(found.node) for constraint in self.copied_constraints)
@@ -82,17 +83,19 @@ class Companions(NamedTuple):
 
 @dataclass
 class _ServiceFacts:
-    """Caches the volumes, constraints and tasks of a service, because all that share its volumes ask for them."""
+    """Caches the volumes, constraints and tasks of a service, because each service that shares its volumes reads them."""
 
     snapshot: Snapshot
     service: Service
 
     @cached_property
     def names(self) -> set[str]:
+        """The names of the local volumes that the service could share with others."""
         return _shared_names(self.snapshot, self.service.spec)
 
     @cached_property
     def linking_names(self) -> set[str]:
+        """The names of the volumes that force other services that mount them onto the same node as this one."""
         spec = self.service.spec
         if (
             mode_name(spec).startswith("global")
@@ -104,22 +107,22 @@ class _ServiceFacts:
 
     @cached_property
     def homes(self) -> set[str]:
-        """The ids of the primary nodes of the volumes that link the service to others."""
+        """The ids of the primary nodes of the volumes that the service may share with others."""
         return {volume_named(self.snapshot, name).home.node_id for name in self.linking_names} - {""}
 
     @cached_property
     def has_copies(self) -> bool:
-        """Whether any volume that links the service to others has copies."""
+        """Whether other nodes keep copies of any volume that the service may share with others."""
         return any(volume_named(self.snapshot, name).spec.copies.count for name in self.linking_names)
 
     @cached_property
     def is_copied(self) -> bool:
-        """Whether the service's volumes have copies. False for the members of a cluster, which stay apart."""
+        """Whether the service's volumes have copies. False for members of a cluster such as etcd, which must stay apart."""
         return self.has_copies and not self.is_member
 
     @property
     def is_member(self) -> bool:
-        """Whether the service is in a cluster: it has `swarm.quorum`, or a swarm upgrade has recorded that."""
+        """Whether the service belongs to a cluster such as etcd: it has `swarm.quorum`, or a swarm upgrade recorded that."""
         return bool(quorum_of(self.service.spec) or earlier_role_of(self.snapshot, self.service).cluster)
 
     @cached_property
@@ -138,7 +141,9 @@ class _ServiceFacts:
 
 
 class _Group:
-    """Services with some of their volumes. It caches totals, because each service asks where all the others run."""
+    """A set of services and the volumes that they share.
+
+    Totals are cached, because each service asks where the others run."""
 
     def __init__(self, services: Mapping[str, _ServiceFacts], volumes: set[str]) -> None:
         self.services, self.volumes = services, volumes
@@ -146,7 +151,7 @@ class _Group:
     def located(self, without: Collection[str] = (), without_volumes: Collection[str] = ()) -> Services:
         """Where the group's services run, except those whose ids are in `without`.
 
-        It also ignores the revisions that mount none of the group's volumes besides `without_volumes`."""
+        Revisions that mount none of the group's volumes besides `without_volumes` are ignored too."""
         dropped = {id_ for each in self._members(without) for id_, _, _ in each.revisions}
         named = set(without_volumes)
         dropped |= {id_ for name in named for id_, names in self._mounting.get(name, ()) if names <= named}
@@ -158,6 +163,7 @@ class _Group:
         )
 
     def constraints(self, without: Collection[str] = ()) -> frozenset[Constraint]:
+        """The placement constraints of the group's services, except those whose ids are in `without`."""
         return frozenset(
             self._constraints - Counter(one for each in self._members(without) for one in each.constraints)
         )
@@ -207,7 +213,7 @@ class _Group:
 
 
 class _MountIndex:
-    """An index of the services that mount each volume. It includes those that releases of `stacks` will soon create."""
+    """An index of the services that mount each volume, including those that pending releases of `stacks` will create."""
 
     def __init__(self, snapshot: Snapshot, stacks: Iterable[str] = ()) -> None:
         self._snapshot = snapshot
@@ -238,8 +244,7 @@ class _MountIndex:
     def using(self, volumes: set[str], asker: str) -> _Group:
         """The services that mount any of these volumes.
 
-        It ignores the volumes that only the service `asker` ever mounted, so that many services share one cached
-        result."""
+        Volumes that only the service `asker` ever mounted are ignored, so that many services share one cached result."""
         shared = frozenset(name for name in volumes if not self._ever_mounting(name) <= {asker})
         if shared not in self._using:
             users = {user.id: self.of(user) for name in shared for user in self.users(name)}
@@ -269,7 +274,7 @@ class _MountIndex:
         return self._beside[stack, linked]
 
     def _copied(self, stack: str) -> _Group:
-        """The services of the stack that have volumes with copies, and all that volumes link to them."""
+        """The stack's services whose volumes have copies, and all services that share volumes with them."""
         if stack not in self._with_copies:
             coming = (each for each in self._unwritten if each.spec.labels.get(STACK_LABEL) == stack)
             services = (*self._snapshot.services.in_stack(stack), *coming)
@@ -339,7 +344,9 @@ def _companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _MountIn
 
 
 def _locate_replicas(snapshot: Snapshot, service: Service, alone: _Group) -> Services:
-    """The service itself, if new replicas must join the node of its volumes. Empty if these are on several nodes."""
+    """Where the service's replicas run, if new ones must join them to share their volumes.
+
+    Empty if they need not, or if the volumes are on several nodes already."""
     if not (alone.volumes and wants_one_node(snapshot, service)):
         return Services()
     found = alone.located()

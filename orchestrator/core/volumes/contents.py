@@ -1,7 +1,8 @@
-"""All contents of a volume that the managers know, and whether tasks may use those of a node.
+"""Lists all known contents of a volume, and says whether tasks may use those of a node.
 
-The one rule: nothing uses, copies or backs up contents while newer or diverged ones are known (`versions`). The
-knowledge comes from the nodes' reports, also those of nodes that are down, and from the latest backup.
+*Contents* are one set of a volume's files: a node's own volume, a copy on another node, or a backup. Nothing uses,
+copies or backs up contents while newer or diverged ones are known (`versions`). That is a *conflict*. The managers
+learn of contents from the nodes' reports, also those of nodes that are down, and from the latest backup.
 
 A conflict stops running tasks, because each further write would have to be merged by hand. The managers never switch to
 the newer contents: a node only reports them, and the operator may have restored the old state on purpose. A backup
@@ -45,7 +46,7 @@ class Candidate:
 
     @property
     def is_own(self) -> bool:
-        """Whether it is a node's volume, and no copy or backup."""
+        """Whether these files are a volume that the node can mount, and not a copy or a backup."""
         return self.node is not None and not self.contents.HasField("contents_at")
 
     @property
@@ -77,9 +78,9 @@ class Candidate:
 
 
 def candidates(snapshot: Snapshot, name: str, *, also: str = "") -> list[Candidate]:
-    """All known contents of the volume: the nodes' volumes and copies, sorted by node, and then the latest backup.
+    """All known versions of a volume's files: the nodes' volumes and copies, sorted by node, and then the latest backup.
 
-    It leaves out the reports of `ignored_nodes`. `also` is the id of a node to include anyway, because the question is
+    The reports of `ignored_nodes` are left out. `also` is the id of a node to include anyway, because the caller asks
     about that node."""
     return list(_contents(snapshot, name, without=ignored_nodes(snapshot, name) - {also}))
 
@@ -111,8 +112,8 @@ def nodes_never_given_volume(snapshot: Snapshot, name: str) -> set[str]:
 def ignored_nodes(snapshot: Snapshot, name: str) -> set[str]:
     """The ids of the nodes whose reports of the volume the managers do not trust.
 
-    These are the nodes to which they never assigned the volume. Empty unless an assigned node has files in the volume,
-    or a task that mounts it."""
+    These are the nodes to which the managers never assigned the volume. The result is empty unless an assigned node has
+    files in the volume, or has a task that mounts it."""
     ids = nodes_never_given_volume(snapshot, name)
     given = _contents(snapshot, name, without=ids) if ids else ()
     return ids if any(not each.is_empty or _has_task(snapshot, each.node_id, name) for each in given) else set()
@@ -185,7 +186,7 @@ def contents_on_node(found: Sequence[Candidate], node_id: str, *, own: bool) -> 
 
 
 def conflicting_contents(ours: Contents, found: Sequence[Candidate]) -> list[Candidate]:
-    """The candidates that conflict with `ours`: newer or diverged ones."""
+    """The volumes, copies and backups in `found` that are newer than `ours`, or have diverged from it."""
     return [
         each
         for each in found
@@ -194,12 +195,15 @@ def conflicting_contents(ours: Contents, found: Sequence[Candidate]) -> list[Can
 
 
 def is_current(candidate: Candidate, found: Sequence[Candidate]) -> bool:
-    """Whether the candidate is up to date: no other in `found` is newer or has diverged, and no node has taken over."""
+    """Whether these files are up to date: none in `found` are newer or have diverged, and no other node has taken over."""
     return not conflicting_contents(candidate.contents, found) and not versions.is_left_behind(candidate.contents)
 
 
 def sort_newest_first(found: Sequence[Candidate]) -> list[Candidate]:
-    """Sorts candidates by how many others they contain or supersede, then by position in their history and date."""
+    """Sorts versions of a volume's files, the newest first.
+
+    The version that contains or supersedes the most others comes first. Ties go to the longer history, then the later
+    date."""
 
     def beaten(one: Candidate) -> tuple[int, int, float]:
         relations = [versions.compare(one.contents, other.contents) for other in found if other is not one]
@@ -211,9 +215,9 @@ def sort_newest_first(found: Sequence[Candidate]) -> list[Candidate]:
 
 
 def terms_of(found: Sequence[Candidate]) -> list[Term]:
-    """The terms of these candidates and of their successors. Choosing among the candidates supersedes them all.
+    """The terms of these versions of a volume's files, and of the versions that replaced them.
 
-    A `Term` identifies one decision about which contents are the volume."""
+    A `Term` identifies one decision about which files are the volume. Choosing one version supersedes all these terms."""
     return [term for each in found for term in (each.contents.version.term, each.contents.successor.term)]
 
 
@@ -231,11 +235,12 @@ class ContentsConflict:
 
     @property
     def may_be_late_report(self) -> bool:
-        """Whether the newer contents may just be copies of this volume, whose own node reports late."""
+        """Whether the newer files may just be copies of this volume, which look newer because its own node reports late."""
         return not versions.is_left_behind(self.ours) and all(map(self._may_be_ours, self.rivals))
 
     @property
     def stops_tasks(self) -> bool:
+        """Whether running tasks must stop. A newer backup alone, or a late report, only keeps new tasks from starting."""
         on_nodes = (each for each in self.rivals if each.node is not None)
         return versions.is_left_behind(self.ours) or not all(map(self._may_be_ours, on_nodes))
 
@@ -290,7 +295,7 @@ def conflict_on(snapshot: Snapshot, name: str, node: Node) -> ContentsConflict |
 
 
 def adopted_contents(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
-    """The contents that the volume's primary node uses, or is about to use. None: an empty volume."""
+    """The volume or copy that the primary node uses, or is about to use. None if it starts with an empty volume."""
     own, copy = (contents_on_node(found, volume.home.node_id, own=is_own) for is_own in (True, False))
     with suppress(FailedPrecondition):  # the agent says that its copy is gone
         source = versions.choose(volume, own.contents if own else None, copy.contents if copy else None)
@@ -312,7 +317,9 @@ def awaited_node(snapshot: Snapshot) -> Node | None:
 
 
 def has_unknown_backups(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether the managers have not yet checked the repository of a new volume, or of any after a recovery or restore."""
+    """Whether the managers have yet to look for the volume's backups in its repository.
+
+    They look once for a new volume, and again for every volume after the swarm was recovered or restored."""
     cluster = snapshot.cluster
     if cluster is None or not volume.spec.backups.target or volume.backup.checked_epoch == cluster.epoch:
         return False

@@ -1,8 +1,9 @@
 """Chooses the nodes that hold the copies of a volume.
 
-A copy should survive the failure that takes its volume's primary node down. So the nodes differ in their label `zone` if
-possible. They should also be able to run the tasks that use the volume. The copies of a set go to the same nodes. A node keeps
-its copy until enough others have complete ones.
+A copy should survive the failure that takes its volume's primary node down. So the nodes differ in their label `zone`
+if possible. They should also be able to run the tasks that use the volume. The volumes of a *copy set*, which are
+copied at one moment and fail over together, get their copies on the same nodes. A node keeps its copy until enough
+others have complete ones.
 """
 
 from collections.abc import Collection, Sequence
@@ -30,8 +31,8 @@ class ChosenCopyNodes(NamedTuple):
 class Demands:
     """Caches what the tasks of each volume require of a node. Keep it for one round of the control loop.
 
-    Each volume of a copy set asks about all the others, and a set may have a thousand volumes. So each is read once,
-    and later questions use only its id."""
+    Each volume asks about all the others that fail over with it, and there may be a thousand. So each is read once, and
+    later questions use only its id."""
 
     def __init__(self) -> None:
         self._of_service: dict[str, Demand] = {}  # by id
@@ -46,7 +47,7 @@ class Demands:
         return [known[each.id] for each in users]
 
     def unfit_for_set(self, snapshot: Snapshot, volume: Volume) -> set[str]:
-        """The ids of the nodes that cannot run the tasks of some other volume in this volume's copy set."""
+        """The ids of the nodes that cannot run the tasks of some other volume that fails over together with this one."""
         others = _ids_of_others(snapshot, volume)
         for id_ in others.difference(self._unfit):
             demands = self.on(snapshot, snapshot.volumes[id_])
@@ -54,9 +55,10 @@ class Demands:
         return set().union(*set(map(self._unfit.__getitem__, others)))
 
     def followed(self, snapshot: Snapshot, volume: Volume) -> set[str]:
-        """The ids of the nodes with copies of the copy set's leading volume. The other volumes prefer these.
+        """The ids of the nodes that this volume's copies should prefer, so that its copy set stays together.
 
-        The leading volume is one with the most copies. The result is empty for that volume itself."""
+        These are the nodes with copies of the set's *leading* volume, the one with the most copies. The result is empty
+        for that volume itself."""
         others = _ids_of_others(snapshot, volume)
         self._precedence |= {id_: _precedence(snapshot.volumes[id_]) for id_ in others.difference(self._precedence)}
         *_, first = min([_precedence(volume), *map(self._precedence.__getitem__, others)])
@@ -95,7 +97,7 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float, known: Demands
 
 
 class _CopyChoice:
-    """Chooses among the nodes for the copies of one volume. `present` has the ids of those that were chosen last."""
+    """Chooses the nodes for the copies of one volume. `present` has the ids of the nodes that were chosen last time."""
 
     def __init__(self, snapshot: Snapshot, volume: Volume, present: Sequence[str], known: Demands) -> None:
         self._snapshot, self._volume, self._present, self._known = snapshot, volume, present, known
@@ -133,7 +135,10 @@ class _CopyChoice:
         return awaited_until(node) == float("inf") and not can_run(node, self._demands)
 
     def _has_better(self, node: Node) -> bool:
-        """Whether another node is better for the copy: only that one can run the tasks, or has the copy set."""
+        """Whether another node should get this node's copy.
+
+        It should if only the other node can run the volume's tasks, or only it has the volumes that fail over with this
+        one."""
         if self._is_unfit(node):
             return any(can_run(other, self._demands) for other in self._others())
         if self._followed and node.id not in self._followed:

@@ -1,7 +1,8 @@
 """Says for each volume with files on a node whether a drain moves it, or why it stays.
 
-It starts from the volumes that the node reports, so it also finds those that nothing uses. The answer is the same whether or
-not the node is drained, or up. Caches, volumes without files, and volumes with options or a plugin are left out.
+The search starts from the volumes that the node reports, so it also finds those that nothing uses. The answer does not
+depend on whether the node is drained, or up. Caches, volumes without files, and volumes with options or a plugin are
+left out.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -38,6 +39,8 @@ MEANT_TO_STAY = frozenset(
 
 @dataclass(frozen=True)
 class Departure:
+    """What a drain does with one volume or host directory of a node: it moves, or it stays for a reason."""
+
     name: str
     cause: Cause  # `MOVES`, or why it stays
     services: Sequence[str] = ()  # the names of those that have it
@@ -45,18 +48,19 @@ class Departure:
 
     @property
     def is_data(self) -> bool:
-        """Whether the volume must leave before the node may be removed. False for a snapshot, for example."""
+        """Whether the volume must leave before the node may be removed. False for a volume snapshot, for example."""
         return self.cause not in MEANT_TO_STAY
 
     @property
     def is_left_behind(self) -> bool:
+        """Whether the volume should leave the node, but a drain cannot move it."""
         return self.is_data and self.cause != MOVES
 
 
 def departures(snapshot: Snapshot, node: Node) -> list[Departure]:
     """What a drain does with each volume of the node, sorted by name.
 
-    It includes the directories of the host that bind slots."""
+    The result includes the bind-mounted host directories that keep slots on the node."""
     users, found = Users(snapshot), []
     rooms = Rooms(snapshot, users)
     for group, causes in drained_groups(snapshot, users, node, volume_names_on(snapshot, users, node)):
@@ -148,7 +152,9 @@ def _find_target(targets: Targets, rooms: Rooms) -> Cause:
 
 
 def _may_have_more(snapshot: Snapshot, node: Node) -> bool:
-    """Whether the node's report may lack volumes: it was truncated before the superseded ones, which come last."""
+    """Whether the node may have volumes in use that it did not report, because its report reached the size limit.
+
+    Superseded volumes come last in a report. So if the last one is superseded, only superseded ones are missing."""
     used = node.description.used_volumes
     if not used or not is_cut(node.description):
         return False

@@ -1,7 +1,8 @@
 """Finds the services whose data may be lost if another service starts empty.
 
-A replica copies the state of its primary, even an empty one. Nobody declares that, but the replica's settings must name the
-primary. This is only a guess, so it adds a sentence to advice, and decides nothing.
+A database's replica copies the state of the server that it follows, even an empty one. Nobody declares that relation,
+but the replica's settings must name the server. This is only a guess, so it adds a sentence to advice, and decides
+nothing.
 """
 
 import re

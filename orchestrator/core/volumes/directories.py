@@ -1,7 +1,8 @@
-"""Finds the bind-mounted host directories that *bind* slots, which means that they keep them on their nodes.
+"""Finds the bind-mounted host directories that keep slots on their nodes.
 
-A directory binds a numbered slot once a task of that slot has changed a file there. It never moves. The binding ends
-with the mount, with the service's label `swarm.fresh=true`, or with `volume promote --empty SERVICE:PATH`.
+A directory keeps a numbered slot on its node once a task of that slot has changed a file there. A directory never
+moves. The slot is free again if the mount is removed, if the service gets the label `swarm.fresh=true`, or after
+`volume promote --empty SERVICE:PATH`.
 """
 
 from collections.abc import Iterator
@@ -53,7 +54,7 @@ def directories_on(snapshot: Snapshot, node_id: str) -> list[Directory]:
 def binds_slot(service: Service, data: SlotData) -> bool:
     """Whether `data` is a host directory that keeps its slot on a node.
 
-    It does while the service still mounts it, a part of it, or a directory above it."""
+    That is true while the service still mounts the directory, a part of it, or a directory above it."""
     if data.kind != SlotData.KIND_DIRECTORY or not data.node_id or not data.slot:
         return False
     path = PurePosixPath(data.name)

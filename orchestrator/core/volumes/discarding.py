@@ -1,11 +1,12 @@
-"""Decides which anonymous volumes the nodes set aside (`Node.set_aside`), and which they remove at once
-(`Node.discarded`).
+"""Decides which unused anonymous volumes the nodes keep for a while, and which they remove at once.
 
-A volume that is set aside stays for a while, so that a rollback can restore it. Nodes remove the volumes of services
-with `swarm.fresh=true` at once, and also the `surplus_volumes` among those that are set aside. The volumes of a service
-are given up only if the managers have seen its removal. A service that is merely unknown may be newer than a restored
-snapshot, or of another swarm. Each node has its own list of the removed services, because it may return late. If
-another service mounts a volume by its name, that volume stays for good, like any named one.
+A volume in `Node.set_aside` stays for a while, so that a rollback can restore it. A volume in `Node.discarded` is
+removed at once. These are the volumes of services with `swarm.fresh=true`, and the `surplus_volumes`. If another
+service mounts a volume by its name, that volume stays for good, like any named one.
+
+The volumes of a service are given up only if the managers have seen its removal. A service that is merely unknown may
+be newer than the backup from which the swarm was restored, or belong to another swarm. Each node has its own list of
+the removed services, because it may return late.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -24,9 +25,9 @@ MAX_UNREPORTED = 32  # removed services of which a node reports no volume yet; t
 
 
 def discard_volumes(snapshot: Snapshot, now: float) -> Iterator[Change]:
-    """Updates each node's lists of anonymous volumes to set aside or to remove, and removes their `Volume` objects.
+    """Updates each node's lists of anonymous volumes to delete now or later, and removes their `Volume` objects.
 
-    Call this before the reaper sees a removed service or an old task."""
+    Call this before the reaper deletes a removed service or an old task from the store."""
     removing = sorted(service.id for service in snapshot.services.being_removed())
     removed = _removing_by_node(snapshot, removing)
     if not (removed or removing):
@@ -52,7 +53,8 @@ def _removing_by_node(snapshot: Snapshot, removing: Sequence[str]) -> dict[str, 
 def _is_abandoned(snapshot: Snapshot, volume: Volume, gone: Collection[str]) -> bool:
     """Whether the volume is an anonymous one that its service no longer needs. `gone` has the ids of removed services.
 
-    A host that has joined again does not know of them, and keeps their volumes. So a drain must be able to move these."""
+    A host that has joined again does not know of these services, and keeps their volumes. Those volumes are not
+    abandoned, because a drain must be able to move them."""
     owner = owner_of_anonymous(volume.spec.name)
     if not owner:
         return False
@@ -101,8 +103,8 @@ def _removed_services_to_keep(
 ) -> list[str]:
     """The new `Node.removed_services`: the ids of the removed services that may still have volumes on the node.
 
-    A service is in `taken_over` if another service now mounts one of its volumes. It stays only while it owns
-    others."""
+    A service is in `taken_over` if another service now mounts one of its volumes. Such a service stays in the list only
+    while it has other volumes on the node."""
     reported = {owner.service_id for owner in volumes.values()}
     ids = [id_ for id_ in dict.fromkeys((*node.removed_services, *added)) if id_ in reported or id_ not in taken_over]
     forgotten = set([id_ for id_ in ids if id_ not in reported and id_ not in added][:-MAX_UNREPORTED])

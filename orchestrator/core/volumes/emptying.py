@@ -31,7 +31,7 @@ from orchestrator.core.volumes.slots import has_no_files
 
 @dataclass(frozen=True)
 class Replacement:
-    """A mount path whose volume a change replaces. A name with placeholders gives one for each slot or node."""
+    """A mount path that gets another volume in a change. A volume name with placeholders gives one for each slot or node."""
 
     mounts: LeftMount
     after: ServiceSpec
@@ -63,7 +63,7 @@ def mounts_left_by_change(
 ) -> list[LeftMount]:
     """The mounts whose data is no longer used if `wanted` replaces the stored specs `current`.
 
-    Unlike `left_mounts`, this includes the anonymous volumes that the nodes have reported."""
+    The result includes the anonymous volumes that the nodes have reported."""
     seen = {}
     for service in (each for spec in current for each in snapshot.services.named(spec.name)):
         written = {each.volume.target: each.name for each in anonymous.required_by_service(snapshot, service)}
@@ -74,7 +74,7 @@ def mounts_left_by_change(
 
 
 def replacements(snapshot: Snapshot, found: Iterable[LeftMount]) -> list[Replacement]:
-    """The paths among `found` that get another volume. Caches are left out."""
+    """The mounts among `found` whose path gets another volume. Caches are left out."""
     return [
         each
         for left in found
@@ -139,9 +139,10 @@ def had_files(snapshot: Snapshot, replacement: Replacement, empty: Collection[st
 
 
 def _starts_empty(snapshot: Snapshot, replacement: Replacement, empty: Collection[str]) -> bool:
-    """Whether the new volume of a replacement will be empty.
+    """Whether the volume that replaces the old one will be empty.
 
-    Options name storage that exists, such as an NFS export. A plugin makes new storage for a new name."""
+    A volume with options is assumed to have files, because they name storage that exists, such as an NFS export. A
+    tmpfs is empty, and so is a plugin's volume with a new name."""
     storage = _storage(snapshot, replacement.mount)
     if not is_directory(storage):
         is_new = volume_of(replacement.new) != volume_of(replacement.old)

@@ -1,18 +1,19 @@
-"""Decides which contents take over from a lost primary node, and when.
+"""Decides which copy of a volume takes over from a lost primary node (the node whose files are in use), and when.
 
 The newest copy is promoted if the operator requests it (`promoted_node_id`), or after the volume's failover time.
-Removing the node changes neither. With a failover time, the old primary may still run tasks with the volume, and its
-lease must expire first. So `leaving_since` is committed as soon as the node is down: from then on no manager renews the
-lease. `TAKEOVER_DELAY` seconds later the lease has certainly expired. The tasks stay wanted meanwhile (`outages`). If
-the node returns first, `leaving_since` is withdrawn, and they continue.
+Removing the node changes neither. With a failover time, the old primary may still run tasks with the volume, so its
+*lease*, the managers' permission to run them, must expire first. So `leaving_since` is committed as soon as the node is
+down: from then on no manager renews the lease. `TAKEOVER_DELAY` seconds later the lease has certainly expired. The
+tasks stay wanted meanwhile (`outages`). If the node returns first, `leaving_since` is withdrawn, and they continue.
 
-If a comparison has found wrong files in a copy, another copy that is almost as new is preferred. A primary node whose
-disk or tunnels do not work may still stop its tasks and send the rest. Then the copy takes over at once, as in a move.
-A primary that is up is lost too if it once reported the contents (`filled`) and no longer does. Then the operator
-decides.
+If a checksum comparison has found wrong files in a copy, another copy that is almost as new is preferred. A primary
+node whose disk or tunnels do not work is *unfit*. It may still stop its tasks and send its last writes. Then the copy
+takes over at once, as in a move.
 
-No automatic decision discards newer or diverged contents, except those of the lost primary and of a copy with wrong
-files.
+A primary node that is up is lost too if it once reported the volume's files (`filled`) and no longer does. Then the
+operator decides.
+
+No automatic decision discards newer or diverged files, except those of the lost primary and of a copy with wrong files.
 """
 
 from collections.abc import Callable, Sequence
@@ -46,15 +47,18 @@ from orchestrator.core.volumes.sets import failover_time
 
 
 class LossClock(NamedTuple):
+    """The times that decide when a volume fails over."""
+
     now: float  # the wall-clock time
-    waited: float  # the seconds for which the volume has certainly been leaving its primary
+    waited: float  # the seconds that have certainly passed since `leaving_since` was committed
     doubt_ends: Callable[[], float]  # until when the managers themselves may be the ones that are cut off
 
 
 def replace_unfit_primary(snapshot: Snapshot, volume: Volume, node: Node, clock: LossClock) -> float | None:
-    """Like `replace_lost_primary`, for a primary node that is out of service, but may still send its last writes.
+    """Gives the volume a new primary node if the current one is up, but its disk or tunnels do not work.
 
-    The copy takes over at once when it has those writes. Returns when to decide again."""
+    The copy takes over at once when it has the node's last writes, and otherwise as in `replace_lost_primary`. Returns
+    the wall-clock time at which to decide again, or None."""
     copy, primary = successor_copy(snapshot, volume), volume.home
     if copy is None:  # so the lease continues, and the tasks serve as well as they can
         return None
@@ -124,7 +128,7 @@ def _fail_over_to_best_copy(snapshot: Snapshot, volume: Volume, found: Sequence[
 
 
 def _is_replaced(candidate: Candidate, volume: Volume) -> bool:
-    """Whether the candidate is the primary's own volume, or a copy on another node."""
+    """Whether these files are the lost primary node's own volume, or a copy on another node."""
     return candidate.is_own == (candidate.node_id == volume.home.node_id)
 
 
@@ -141,7 +145,7 @@ def _contents_of_rejoined_host(volume: Volume, found: Sequence[Candidate]) -> Ca
 def successor_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
     """The copy that takes over from a lost primary node automatically.
 
-    None if that would discard newer contents, or give a member of a quorum older data."""
+    None if that would discard newer files, or give older data to a member of a cluster with `swarm.quorum`."""
     primary, found = volume.home, candidates(snapshot, volume.spec.name)
     lost = contents_on_node(found, primary.node_id, own=True)
     last = primary.removed.contents if lost is None else lost.contents
@@ -172,7 +176,7 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
 
 
 def _can_join(snapshot: Snapshot, other: Volume, lost: Volume, node: Node) -> bool:
-    """Whether `other`, a volume in the copy set of `lost`, can fail over to the node, or is there already."""
+    """Whether `other`, a volume that fails over together with `lost`, can fail over to the node, or is there already."""
     if other.home.node_id != lost.home.node_id:
         return other.home.node_id == node.id
     has_copy = any(copy.node.id == node.id for copy in copies_of(snapshot, other))

@@ -1,7 +1,8 @@
 """Finds the images that a node fetches in advance, because it has a copy of a volume with `failover`. Pure.
 
-The node needs the images of each service that uses the volume, and of that service's pod. It gets nothing of a service
-whose constraints or platform exclude it, because the images and their logins may be secret.
+The node needs the images of each service that uses the volume, and of the other services of its *pod*, which is a
+service with its sidecars. The node gets nothing of a service whose constraints or platform exclude it, because the
+images and their logins may be secret.
 """
 
 from collections.abc import Iterator, Sequence, Set
@@ -21,7 +22,7 @@ def fails_over(volume: Volume) -> bool:
 
 
 def pod_services(snapshot: Snapshot, service: Service) -> Sequence[Service]:
-    """The service, and those whose tasks run and move with its own."""
+    """The service, and the sidecars or main service whose tasks run and move with its own."""
     pod = pod_of(snapshot, service.id)
     return (service,) if pod is None else pod.services
 
@@ -35,12 +36,12 @@ def failover_volumes(snapshot: Snapshot, service: Service) -> list[Volume]:
 
 
 def copy_nodes(snapshot: Snapshot, service: Service) -> set[str]:
-    """The ids of the nodes with copies of the service's `failover_volumes`."""
+    """The ids of the nodes with copies of the volumes whose failover would move the service."""
     return {copy.node_id for volume in failover_volumes(snapshot, service) for copy in volume.copies}
 
 
 def able_nodes(snapshot: Snapshot, service: Service, node_ids: Set[str]) -> set[str]:
-    """The ids among `node_ids` of the nodes that meet the constraints and the platform of the service's pod."""
+    """The ids among `node_ids` of the nodes that meet the constraints and the platform of the service and its sidecars."""
     demands = [demand_on(snapshot, each) for each in pod_services(snapshot, service)] if node_ids else []
     return {node.id for node in map(snapshot.nodes.get, node_ids) if node is not None and can_run(node, demands)}
 

@@ -1,4 +1,4 @@
-"""Finds the first primary node of a volume that tasks have used before it got copies or backups."""
+"""Finds the first primary node, the only node that may use a volume, if tasks used it before it got copies or backups."""
 
 from swarm.v1.types_pb2 import Volume
 
@@ -16,7 +16,9 @@ from orchestrator.core.volumes.homes import (
 
 
 def first_primary(snapshot: Snapshot, volume: Volume) -> str:
-    """The node where tasks use the volume, or else the only one with current contents. Empty if there is none."""
+    """The id of the node where tasks use the volume, or else of the only node with up-to-date files.
+
+    Empty if there is none."""
     found = [each for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
     current = [each for each in found if each.is_own and is_current(each, found)]
     node_id = _last_user(snapshot, volume)
@@ -27,7 +29,7 @@ def first_primary(snapshot: Snapshot, volume: Volume) -> str:
 
 
 def _last_user(snapshot: Snapshot, volume: Volume) -> str:
-    """The node of the newest task that uses the volume. It had no copies before. Empty if there is no such task."""
+    """The id of the node of the newest task that uses the volume. Empty if no task does."""
     users = [
         task
         for service in (*possible_users(snapshot, volume.spec.name), *snapshot.services.being_removed())

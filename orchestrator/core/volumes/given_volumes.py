@@ -1,10 +1,10 @@
 """Maintains `Node.given`, the list of the volumes that the managers have assigned to a node.
 
-`contents` uses that list to decide which reports of volumes it trusts.
+The module `contents` uses that list to decide which reports of volumes it trusts.
 
 A node is given a volume with a task that mounts it, as its primary node, with a copy or a clone, and when a user
-restores the volume there. The record outlasts these roles, because the contents do. It forgets a volume when the node
-stops reporting it.
+restores the volume there. The volume stays in the list after that, because its files stay too. It leaves the list when
+the node stops reporting it.
 
 The managers cannot know the past of a node that joins, or that returns after the upgrade or after a restore of the
 swarm. So they add every volume in its first report to the list.
@@ -84,7 +84,7 @@ def record_volumes_of_removed_tasks(before: Snapshot, after: Snapshot, changes: 
 def record_volumes_of_former_holders(snapshot: Snapshot, changes: Iterable[Change]) -> list[Change]:
     """Adds a volume to `Node.given` if `changes` take its copy from that node, which may still report the copy later.
 
-    That happens when a move is given up, or another node gets the copy. `changes` must not change any node."""
+    A node loses a copy when a move is cancelled, or another node gets the copy. `changes` must not change any node."""
     by_node: dict[str, list[str]] = defaultdict(list)
     for change in changes:
         kind, id_ = key_of_change(change)
@@ -118,6 +118,7 @@ def _volumes_assigned_to(snapshot: Snapshot, node: Node, names: set[str]) -> set
 
 
 def _chosen_nodes(snapshot: Snapshot, name: str) -> set[str]:
+    """The ids of the nodes that the managers chose to hold the volume, a copy of it, or its data in a cloned stack."""
     clone = clone_owning(snapshot, name)
     cloned = {each.node_id for each in clone.copy.volumes if each.name == name} if clone is not None else set()
     return cloned.union(*map(copy_holders, (volume_named(snapshot, name), *snapshot.volumes.namesakes(name))))

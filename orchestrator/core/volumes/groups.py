@@ -1,6 +1,7 @@
 """Sorts the volumes of a node into groups that move together or not at all, and says what keeps a volume where it is.
 
-A task needs all its volumes on one node. So two volumes are in one group if a slot uses both, also through further volumes.
+A task needs all its volumes on one node. So two volumes are in one group if a slot uses both, also through further
+volumes. A *namesake* is one of several unrelated volumes that have the same name on different nodes.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -46,6 +47,8 @@ class GroupedVolume:
 
 @dataclass(frozen=True)
 class Group:
+    """The volumes of one node that must move together, because tasks need them on one node."""
+
     node: Node
     members: Sequence[GroupedVolume]
 
@@ -63,11 +66,14 @@ class Group:
 
     @property
     def is_idle(self) -> bool:
+        """Whether no task runs with these volumes, or waits to."""
         return not any(user.is_live for user in self.users)
 
 
 def groups_of(snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]) -> Iterator[Group]:
-    """The groups of the node's volumes with these names, in their order. Caches and volumes with options are in none."""
+    """Yields the groups of volumes that must move together, for the node's volumes with these `names`, in their order.
+
+    Caches and volumes with options are in no group."""
     seen: set[str] = set()
     for first in names:
         members, linked = [], [first]
@@ -96,6 +102,7 @@ def reports_no_volume(node: Node, name: str) -> bool:
 
 
 def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> GroupedVolume:
+    """Finds the slots that use the node's volume of this name, and any reason why it cannot move."""
     volume = snapshot.volumes.on_node(name, node.id) or Volume()
     is_home = volume.home.node_id == node.id
     if not is_home and is_superseded(snapshot, name, node):
@@ -113,7 +120,7 @@ def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> GroupedV
 
 
 def _cause_in_mounts(snapshot: Snapshot, users: Users, volume: Volume, name: str, node: Node) -> Cause:
-    """Why the volume cannot move with a slot: it belongs to its node, or its contents are gone. Else `MOVES`."""
+    """Why the volume cannot move with its slot: each node or task has its own, or its files are gone. Otherwise `MOVES`."""
     mounts = users.mounts(name)
     if any(each.is_global for each in mounts):
         return control.STAY_CAUSE_GLOBAL
@@ -127,7 +134,9 @@ def _cause_in_mounts(snapshot: Snapshot, users: Users, volume: Volume, name: str
 
 
 def _cause_in_use(snapshot: Snapshot, here: Sequence[User], volume: Volume, name: str, node: Node) -> Cause:
-    """Why the volume cannot move now: a host directory, a conflict or a standalone container. Otherwise `MOVES`."""
+    """Why the volume cannot move now. `MOVES` if it can.
+
+    Its slot may also need a host directory, its files may conflict with others, or a standalone container may use it."""
     if any(user.is_kept and _has_directory(snapshot, user, node) for user in here):
         return control.STAY_CAUSE_LINKED
     if _has_disputed_contents(snapshot, volume, name, node):
@@ -156,9 +165,10 @@ def is_superseded(snapshot: Snapshot, name: str, node: Node) -> bool:
 
 
 def _was_given_up(snapshot: Snapshot, name: str, node: Node) -> bool:
-    """Whether the volume has continued on another node, from contents that supersede this node's.
+    """Whether a promotion or failover has replaced this node's files of the volume with those of another node.
 
-    Only the managers know that: no node reports a volume that was promoted as empty before a task has used it."""
+    Only the managers may know that: after `volume promote --empty`, no node reports the new volume until a task has
+    used it."""
     volume = snapshot.volumes.by_name(name)
     if volume is None or volume.home.node_id in ("", node.id):
         return False
@@ -175,7 +185,7 @@ def _replaces(new: Candidate, old: Candidate) -> bool:
 
 
 def has_other_files(snapshot: Snapshot, name: str, node: Node, source: Node) -> bool:
-    """Whether the node has files under this name that are no earlier contents of the volume on `source`."""
+    """Whether `node` has files under this volume's name that are not just an older state of the volume on `source`."""
     own = contents_on_node(list(cached_contents_reported_by(snapshot, node, name)), node.id, own=True)
     if own is None or own.is_empty:
         return False
@@ -198,6 +208,7 @@ def _has_namesakes(snapshot: Snapshot, name: str, node: Node) -> bool:
 
 
 def _may_move_alone(declared: Volume, here: Collection[User]) -> bool:
+    """Whether a volume whose name other nodes use too may move: it has no primary node, and at most one slot uses it."""
     return not has_primary(declared) and len({user.owner for user in here}) <= 1
 
 

@@ -1,8 +1,11 @@
 """Volumes with a primary node: where their tasks may run, and which nodes have copies.
 
-A volume that has copies or backups, or was moved, has one primary node (`Volume.home`), and its tasks run only there. The
-first primary is the node with the contents. If there are none, the scheduler chooses it with the first task (`set_primary`).
-Later a move (`moves`) or the loss of the node (`failover`) changes it.
+A volume that has copies or backups, or was moved, has one *primary node* (`Volume.home`), and its tasks run only there.
+The first primary is the node with the volume's files. If there are none, the scheduler chooses it with the first task
+(`set_primary`). Later a move (`moves`) or the loss of the node (`failover`) changes it.
+
+The volumes of a *copy set* are copied at one moment, and fail over together. Nodes compare a copy with its volume by
+checksums from time to time, which may find *wrong files* in the copy.
 """
 
 from collections.abc import Iterator, Sequence
@@ -50,7 +53,7 @@ from orchestrator.core.volumes.contents import (
     terms_of,
 )
 
-MIN_RECENT_SECONDS = 300.0  # seconds
+MIN_RECENT_SECONDS = 300.0
 MISSING = "is missing on"  # between a volume and a node that is up
 
 
@@ -79,8 +82,8 @@ class CompleteCopy:
 def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", slot: int = 0) -> Iterator[Volume]:
     """The volumes of a task that have a primary node, or will have one as soon as a task uses them.
 
-    With the name of the service and a slot, also those with names like `data-{{.Task.Slot}}`, and the anonymous ones.
-    A lost anonymous volume is left out, because its slot waits only for a while."""
+    If `service` and `slot` are given, the result includes volumes with names like `data-{{.Task.Slot}}`, and anonymous
+    ones. An anonymous volume whose node is lost is left out, because its slot waits only for a while."""
     for mount in volume_mounts(task):
         # By name, because it may have been declared after the service was created.
         volume = snapshot.volumes.in_slot(in_slot(mount.source, service, slot), service, slot)
@@ -123,7 +126,7 @@ def uses_volume(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
 
 
 def _volume_sources(snapshot: Snapshot, service: Service) -> _Sources:
-    """The names of the volumes that the service mounts. Cached, because a round may ask once for each volume."""
+    """The names of the volumes that the service mounts. Cached, because callers ask once for each volume."""
     known = _SOURCES.setdefault(snapshot.services, {})
     if service.id not in known:
         sources = {mount.source for mount in volume_mounts(service.spec.task)}
@@ -149,7 +152,9 @@ def users_of(snapshot: Snapshot, volume: Volume) -> Iterator[Service]:
 
 
 def possible_users(snapshot: Snapshot, name: str) -> list[Service]:
-    """The services whose pods may use a volume of this name. It reads indexes, because a round may ask for each volume."""
+    """The services that may use a volume of this name, themselves or through a sidecar.
+
+    Only indexes are read, because the control loop may ask for every volume."""
     services, owner = snapshot.services, owner_of_anonymous(name)
     moving = (
         services.by_name(each) for volume in snapshot.volumes.namesakes(name) for each in volume.namesake.services
@@ -162,12 +167,12 @@ def possible_users(snapshot: Snapshot, name: str) -> list[Service]:
 
 
 def is_lost(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether the primary node is down, was removed from the swarm, or no longer has the contents."""
+    """Whether the volume's primary node is down, was removed from the swarm, or no longer has the volume's files."""
     return has_lost(snapshot.nodes.get(volume.home.node_id), volume)
 
 
 def is_missing_on_primary(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether the primary node is up, but no longer has the contents."""
+    """Whether the volume's primary node is up, but no longer has the volume's files."""
     node = snapshot.nodes.get(volume.home.node_id)
     return node is not None and node.status.state != NODE_STATE_DOWN and has_lost(node, volume)
 
@@ -181,7 +186,7 @@ def describe_loss(snapshot: Snapshot, volume: Volume) -> str:
 
 
 def report_of(node: Node | None, volume: Volume) -> HeldVolume:
-    """The node's report about its contents of the volume. Empty if there is none."""
+    """What the node reports about the volume, or about its copy of it. Empty if it reports neither."""
     reports = (held for held in (node or Node()).description.volumes if held.volume_id in ("", volume.id))
     return next((held for held in reports if held.name == volume.spec.name), HeldVolume())
 
@@ -189,7 +194,7 @@ def report_of(node: Node | None, volume: Volume) -> HeldVolume:
 def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[CompleteCopy]:
     """All complete copies of a volume outside its primary node, the newest first. Some of their nodes may be down.
 
-    It includes only the nodes that the managers chose, so no other node can claim a volume."""
+    Only the nodes that the managers chose are considered, so no other node can claim a volume."""
     chosen = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} - {volume.home.node_id}
     nodes = (snapshot.nodes[node_id] for node_id in chosen if node_id in snapshot.nodes)
     found = {
@@ -200,7 +205,7 @@ def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[CompleteCopy]:
 
 
 def others_in_set(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
-    """The other volumes in the volume's copy set. During a failover, some of them may have their new primary node already."""
+    """The other volumes that are copied and fail over with this one. During a failover, some may have moved already."""
     return [each for each in snapshot.volumes.in_copy_set(volume.copy_set) if each.id != volume.id]
 
 
@@ -210,14 +215,14 @@ def max_recent_copy_age(volume: Volume) -> float:
 
 
 def has_difference(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
-    """Whether a comparison has found wrong files in the node's copy of this volume, or of another in its copy set."""
+    """Whether checksums have shown wrong files in the node's copy of this volume, or of one that fails over with it."""
     return any(report_of(node, each).comparison.differing for each in (volume, *others_in_set(snapshot, volume)))
 
 
 def copies_to_avoid(
     snapshot: Snapshot, volume: Volume, copy: CompleteCopy, copies: Sequence[CompleteCopy]
 ) -> list[CompleteCopy]:
-    """The copies with wrong files to which `copy` is preferred, although they may be slightly newer."""
+    """The `copies` that should lose against `copy` even if they are slightly newer, because checksums showed wrong files."""
     if has_difference(snapshot, volume, copy.node):
         return []
     until = seconds_of(copy.held.contents_at) + max_recent_copy_age(volume)
@@ -231,9 +236,10 @@ def copies_to_avoid(
 
 
 def newest_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
-    """The newest copy on a node that is up.
+    """The best copy of the volume on a node that is up, or None.
 
-    It prefers a node that meets the constraints of the volume's services, and then a copy without wrong files."""
+    A node that meets the constraints of the volume's services is preferred, then a copy without wrong files, and then
+    the newest."""
     reachable = [copy for copy in copies_of(snapshot, volume) if copy.is_reachable]
     avoided = {each.node.id for copy in reachable for each in copies_to_avoid(snapshot, volume, copy, reachable)}
     return min(
@@ -244,9 +250,10 @@ def newest_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
 
 
 def default_copy(snapshot: Snapshot, volume: Volume, node_id: str = "") -> CompleteCopy | None:
-    """The copy that `volume promote` takes by default: the newest, or that of this node.
+    """The copy that `volume promote` takes by default: the newest, or the one on `node_id`.
 
-    None if the primary is not lost, or if anything but the primary and the other copies has writes that it lacks."""
+    None if the primary node is not lost. Also None if the copy lacks writes that exist elsewhere, for example in a
+    backup. Writes that only the primary node or other copies have do not matter."""
     copies = copies_of(snapshot, volume)
     copy = (
         next((each for each in copies if each.node.id == node_id), None) if node_id else newest_copy(snapshot, volume)
@@ -275,7 +282,7 @@ def command_to_allow_node_for_users(snapshot: Snapshot, volume: Volume, node: No
 
 
 def origin_of_constraints(snapshot: Snapshot, volume: Volume, node: Node) -> Origin:
-    """Where the constraints that keep the volume's services off the node are defined: in a stack, if any are."""
+    """Where the user must change the constraints that keep the volume's services off the node, such as in a stack's files."""
     users = (each for each in users_of(snapshot, volume) if command_to_allow_node(each, node))
     return max((origin_of(snapshot, each.spec.labels) for each in users), default=Origin())
 
@@ -308,9 +315,11 @@ def set_primary(
     keeps_own: bool = False,
     given_up: Sequence[Candidate] = (),
 ) -> None:
-    """Makes a node the volume's primary node, with a higher generation than all known contents. Changes `volume`.
+    """Makes a node the volume's primary node. Changes `volume`.
 
-    `VolumeHome` explains `contents_at` and `keeps_own`. The new contents supersede those in `given_up`."""
+    The volume gets a higher generation than all its known files. With `keeps_own`, the node uses its own volume and not
+    its copy. `contents_at` is the time of the copy that takes over: 0 for an empty volume, and None if no writes are
+    lost. The files in `given_up` are superseded."""
     known = (each.contents.generation for each in candidates(snapshot, volume.spec.name, also=node_id))
     primary = VolumeHome(
         node_id=node_id,
@@ -329,14 +338,14 @@ def set_primary(
 
 
 def _last_comparison(node: Node, volume: Volume) -> CopyComparison:
-    """The comparison that the node reports for its copy, cut to a bounded size.
+    """The result of the last checksum comparison of the node's copy, cut to a bounded size.
 
-    The node stops reporting it when its copy becomes the volume."""
+    The managers must store it, because the node stops reporting it when its copy becomes the volume."""
     comparison = deepcopy(report_of(node, volume).comparison)
     comparison.example, comparison.unreadable = comparison.example[: MAX_PATH + 1], ""
     return comparison
 
 
 def note_rewind(volume: Volume, to: Timestamp) -> None:
-    """Records that the volume has gone back to its contents of the time `to`, and has lost the later writes."""
+    """Records that the volume has gone back to its state at the time `to`, and has lost the later writes."""
     volume.rewind.CopyFrom(Rewind(to=to, at=volume.home.since))

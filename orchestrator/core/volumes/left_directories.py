@@ -1,7 +1,8 @@
 """Lets the service that replaces a removed one return to the nodes with its bind-mounted host directories.
 
-That is a new service with the same name, or one of the same stack that mounts the directory, as after a renamed key.
-Nodes report their volumes, but not their directories. So the managers keep a list of them (`Cluster.left_directories`).
+The replacement is a new service with the same name, or one of the same stack that mounts the directory, as after a
+rename in the Compose file. Nodes report their volumes, but not their directories. So the managers keep a list of them
+(`Cluster.left_directories`).
 """
 
 from collections.abc import Iterable, Iterator
@@ -19,9 +20,9 @@ MAX_LEFT = 1000  # directories in the list; the oldest go first
 
 
 def remember_directories(snapshot: Snapshot, service_ids: Iterable[str]) -> Iterator[Change]:
-    """Updates `Cluster.left_directories` after a change of these services.
+    """Updates the list of the host directories of removed services (`Cluster.left_directories`) after these services changed.
 
-    Call this before the reaper sees a removed service."""
+    Call this before the reaper deletes a removed service from the store."""
     changed = filter(None, map(snapshot.services.get, service_ids))
     if snapshot.cluster is None or not any(
         (each.removing or each.slot_data) and _may_have_binding_directories(each) for each in changed
@@ -37,7 +38,7 @@ def remember_directories(snapshot: Snapshot, service_ids: Iterable[str]) -> Iter
 def inherited_directories(snapshot: Snapshot, service: Service) -> list[SlotData]:
     """The host directories that a new service takes over from a removed one, as its `slot_data`.
 
-    It leaves out a directory whose node was removed after that service, so the new one does not wait for that node."""
+    A directory is left out if its node was removed after the old service, so the new service does not wait for that node."""
     left = (
         [each for each in _current_left_directories(snapshot) if binds_slot(service, each.data)]
         if _may_have_binding_directories(service)

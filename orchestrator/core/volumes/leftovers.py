@@ -1,4 +1,4 @@
-"""Finds the old contents that moves have left on other nodes. The volume's primary node has all their writes."""
+"""Finds *leftovers*: the old files that a moved volume has left on other nodes. Its primary node has all their writes."""
 
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -12,9 +12,11 @@ from orchestrator.core.volumes.homes import is_lost
 
 
 class Leftover(NamedTuple):
+    """The old files that a volume has left on a node when it moved away."""
+
     node: Node
     used: UsedVolume
-    is_compared: bool  # its node has found its files in the volume
+    is_compared: bool  # checksums have shown that the primary node got these files
 
     @property
     def is_removable(self) -> bool:
@@ -22,9 +24,9 @@ class Leftover(NamedTuple):
 
 
 def leftovers_of(snapshot: Snapshot, name: str) -> Iterator[Leftover]:
-    """Yields the older contents that other nodes have of a volume with a primary node.
+    """Yields the older versions of a volume that nodes other than its primary node still have.
 
-    A volume whose primary node is lost has none, because they may be all that is left of it."""
+    If the primary node is lost, this yields nothing, because the older files may be all that is left of the volume."""
     volume = snapshot.table(kinds.VOLUME).by_name(name)
     if volume is None or not volume.home.node_id or volume.home.conflict or is_lost(snapshot, volume):
         return
@@ -39,5 +41,5 @@ def leftovers_of(snapshot: Snapshot, name: str) -> Iterator[Leftover]:
 
 
 def nodes_with_removable_leftovers(snapshot: Snapshot, name: str) -> set[str]:
-    """The ids of the nodes whose contents of the volume can go without any loss."""
+    """The ids of the nodes whose old files of the volume can be deleted without any loss."""
     return {each.node.id for each in leftovers_of(snapshot, name) if each.is_removable}

@@ -57,10 +57,10 @@ def locate(
     new_primaries: Mapping[str, Volume] = frozendict(),
     shared_on: Sequence[str] = (),
 ) -> Location | None:
-    """Where the data of the task's slot is. None if any node will do. `spec` is that of the task's whole pod.
+    """Where the data of the task's slot is. None if any node will do. `spec` includes the task's sidecars.
 
     `now` is the wall-clock time; by default no wait has ended. The other arguments are what the scheduler has decided since
-    the snapshot: the volumes that got their first primary node, by id, and the nodes of the task's companions."""
+    the snapshot: the volumes that got their first primary node, by id, and the nodes of the tasks that share its volumes."""
     for volume in volumes_with_primary(snapshot, spec, task.service_name, task.slot):
         if (current := new_primaries.get(volume.id, volume)).home.node_id:
             return Location(current.home.node_id, current)

@@ -1,9 +1,9 @@
 """Finds the volumes of the members of clustered programs, such as etcd.
 
-A member's volume holds its votes and the writes that it has confirmed. With an older copy, it breaks these promises,
-and the program may crash or lose confirmed writes. An empty member can even make the others copy its empty state. So a
-declared member gets no older contents alone, and advice for a service that only looks like a member begins with a
-warning.
+A member's volume holds its votes and the writes that it has confirmed. With an older copy, the member forgets them, and
+the program may crash or lose confirmed writes. An empty member can even make the others copy its empty state. So a
+member with the label `swarm.quorum` never returns to older files without the others. Advice for a service that only
+looks like a member begins with a warning.
 """
 
 from collections.abc import Iterator

@@ -11,9 +11,9 @@ from orchestrator.core.store import Snapshot, kinds
 
 
 def check_declared_options(snapshot: Snapshot, new: ServiceSpec, old: ServiceSpec) -> None:
-    """Raises InvalidArgument if a mount gets new options that differ from its volume's declaration.
+    """Raises InvalidArgument if a mount gets new options that differ from those that the managers store for its volume.
 
-    The declaration would override them."""
+    The stored options would override the mount's."""
     known = [(mount.source, mount.volume.spec.options) for mount in volume_mounts(old.task)]
     for mount in volume_mounts(new.task):
         options, declared = mount.volume.spec.options, snapshot.table(kinds.VOLUME).by_name(mount.source)

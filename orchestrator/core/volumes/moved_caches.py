@@ -1,7 +1,7 @@
 """Lets the tasks of a cache volume start empty elsewhere when the cache's primary node is lost.
 
-A cache can get a primary node from a drain. That also moves a volume that no service uses, or that two use during a
-rename. Nothing shows then that it is a cache.
+A *cache* is a volume whose tasks may start empty, so a drain normally leaves it. But if no service uses the volume, or
+two use it during a rename, nothing shows that it is a cache. A drain then moves it, which gives it a primary node.
 """
 
 from swarm.v1.types_pb2 import Volume
@@ -15,7 +15,7 @@ from orchestrator.core.volumes.homes import is_lost, users_of
 def release_lost_cache(snapshot: Snapshot, volume: Volume) -> list[Change]:
     """The change that clears the lost primary node of a cache volume, so that its tasks start empty. Empty for others.
 
-    Its service must have run, because only its open port may show that it is a database."""
+    A task must have run with the volume, because an open port may be the only sign that its service is a database."""
     if not volume.home.node_id or volume.HasField("namesake") or not is_lost(snapshot, volume):
         return []
     released = copy_of(volume)

@@ -1,8 +1,8 @@
 """Begins and cancels the moves of volumes to other nodes. `controllers.volumes.moving` carries them out.
 
 A volume gets its stored `Volume` object and its primary node with its first move. A *namesake* is one of several
-unrelated volumes that have the same name on different nodes. It has an object only while it moves. Afterwards the
-record of its slot (`slot_data`) says where it is.
+unrelated volumes that have the same name on different nodes. A namesake has a `Volume` object only while it moves.
+Afterwards the record of its slot (`slot_data`) says where it is.
 """
 
 from collections.abc import Iterator
@@ -88,7 +88,7 @@ def finish_namesake_move(snapshot: Snapshot, volume: Volume) -> list[Change]:
 
 
 def _is_source_unaware_of_move(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether the node that a volume has left is up, and does not know yet that its contents are superseded."""
+    """Whether the node that a volume has left is up, and does not know yet that the moved volume has replaced its files."""
     source = snapshot.nodes.get(volume.namesake.source_node_id)
     if source is None or source.status.state != NODE_STATE_READY or source.id == volume.home.node_id:
         return False

@@ -1,7 +1,7 @@
 """Lists what would be lost with a node: its volumes, used or not, and the host directories with the data of slots.
 
-The forecast of a host's loss names all of it. A node may not leave the swarm while it has the only contents of any of
-it (`data_only_on`). This builds on `departures`, so a node may leave if its drain has left no data behind.
+The forecast of a host's loss names all of this data. A node may not leave the swarm while some of it has no copy or
+backup (`data_only_on`). This builds on `departures`, so a node may leave if its drain has left no data behind.
 """
 
 from collections.abc import Iterator, Sequence
@@ -34,11 +34,11 @@ class NodeData:
     services: Sequence[str] = ()  # the names of those that need it there
     cause: Cause = MOVES  # or why a drain leaves it
     is_elsewhere: bool = False  # it has a copy or a backup that would outlast the node
-    is_remnant: bool = False  # a copy or older contents, and all that is left of a lost volume
+    is_remnant: bool = False  # it is a copy or an older version, and all that is left of a lost volume
 
     @property
     def must_leave(self) -> bool:
-        """Whether a drain must take this data off the node. False for what is meant to stay, such as a snapshot."""
+        """Whether a drain must take this data off the node. False for what is meant to stay, such as a volume snapshot."""
         return self.cause not in MEANT_TO_STAY
 
     @property
@@ -47,7 +47,7 @@ class NodeData:
 
     @property
     def is_superseded(self) -> bool:
-        """Whether other contents have replaced this data. They may lack some of its writes."""
+        """Whether a promotion, failover, move or restore has replaced this data with files that may lack some writes."""
         return self.cause == control.STAY_CAUSE_SUPERSEDED
 
     @property
@@ -65,9 +65,9 @@ class NodeData:
 
 
 def data_of_node(snapshot: Snapshot, node: Node) -> list[NodeData]:
-    """The data that only this node has, sorted by name.
+    """The data that would be lost with this node, sorted by name.
 
-    It leaves out caches, empty volumes, and contents that another node has in full."""
+    Caches and empty volumes are left out, and so are unused volumes whose writes another node's volume has in full."""
     found = {each.name: each for each in (*_volumes_and_directories(snapshot, node), *_remnants(snapshot, node))}
     return [found[name] for name in sorted(found)]
 
@@ -118,7 +118,7 @@ def _is_on_another_node(contents: Candidate, node: Node) -> bool:
 def _survives_loss_of_node(snapshot: Snapshot, volume: Volume, node: Node) -> bool:
     """Whether the volume has a copy on another node that is not down, or a backup that is not on this node's host.
 
-    It ignores what an unfinished move has sent. That lacks the last writes, and the user has not asked for a copy."""
+    The files that an unfinished move has sent are ignored. They lack the last writes, and the user has not asked for a copy."""
     holders = (each.node for each in copies_of(snapshot, volume) if volume.spec.copies.count)
     if any(each.id != node.id and each.status.state != NODE_STATE_DOWN for each in holders):
         return True

@@ -1,9 +1,9 @@
 """Gives volumes the copy and backup settings of the pattern, such as `shop_*`, that matches their name.
 
-It starts from the nodes' reports, so it does not matter which program made a volume. Nodes report neither caches nor
-volumes with options. A volume gets a declaration like the one that a user would write, and `Volume.model` remembers the
-pattern. It follows that pattern until a user gives it other copies or backups. If the pattern is removed, it keeps what
-it has.
+The search starts from the nodes' reports, so it does not matter which program made a volume. Nodes report neither
+caches nor volumes with options. A volume gets a declaration like the one that a user would write, and `Volume.model`
+remembers the pattern. The volume follows that pattern until a user gives it other copies or backups. If the pattern is
+removed, the volume keeps its settings.
 """
 
 from collections.abc import Callable, Iterator

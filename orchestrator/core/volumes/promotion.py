@@ -15,9 +15,9 @@ from orchestrator.core.volumes.homes import (
 
 
 def apply_promotion(snapshot: Snapshot, volume: Volume, now: float) -> None:
-    """Makes the contents that `volume promote` chose the current ones, which supersedes all others. Changes `volume`.
+    """Puts the volume or copy that `volume promote` chose into use, which supersedes all others. Changes `volume`.
 
-    It does nothing while their node is down."""
+    Nothing happens while the chosen node is down."""
     primary = volume.home
     found = candidates(snapshot, volume.spec.name, also=primary.promoted_node_id)
     node_id, chosen = (

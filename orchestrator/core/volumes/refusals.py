@@ -1,4 +1,4 @@
-"""Says why a node must not leave the swarm: it has the only contents of volumes, or of host directories with data.
+"""Says why a node must not leave the swarm: volumes or host directories with data exist only there.
 
 Each function returns the refusal, or "" if the node may go.
 """

@@ -1,4 +1,4 @@
-"""Whether the contents of a volume on one node may be removed or replaced."""
+"""Says whether a volume's files on one node may be removed or replaced."""
 
 from collections.abc import Sequence
 
@@ -39,7 +39,9 @@ def check_idle(snapshot: Snapshot, node: types.Node, name: str, other_way: str =
 
 
 def volume_users(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> VolumeUsers:
-    """Says which of a node's volumes Docker's clients must not remove: services use them, or they are the newest."""
+    """Says which of a node's volumes Docker's clients must not remove.
+
+    These are the volumes that services use, and those with writes that another node's volume or copy lacks."""
     response, services = VolumeUsers(), services_using(snapshot)
     for name in dict.fromkeys(names):
         response.uses.extend(VolumeUsers.Use(volume=name, service=each) for each in sorted(services.get(name, ())))

@@ -1,8 +1,9 @@
-"""Remembers what a node has when it is removed from the swarm, because its reports and its tasks go with it.
+"""Records which data a node has when it is removed from the swarm, because its reports and its tasks go with it.
 
-Without this, tasks would start with the outdated contents of another node, or with none. So a volume whose contents would be
-missed gets the removed node as its lost primary, and `failover` handles it like any other. The slots that have other data
-there keep that node in their record. Their tasks wait until the host joins again, or a user chooses other contents.
+Without this, tasks would start with the outdated files of another node, or with none. So a volume whose files would be
+missed gets the removed node as its primary node, and `failover` handles it like any volume with a lost primary. Slots
+with other data on the node keep it in `Service.slot_data`. Their tasks wait until the host joins again, or a user
+chooses other files with `volume promote`.
 """
 
 import random
@@ -67,7 +68,7 @@ def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Ch
 def _would_contents_be_missed(
     snapshot: Snapshot, volume: Volume, node: Node, own: Candidate, found: list[Candidate]
 ) -> bool:
-    """Whether the removed node has the contents that all tasks of the volume need, also those of later services."""
+    """Whether the removed node has the files that every task with this volume needs, also tasks of future services."""
     name, users = volume.spec.name, list(users_of(snapshot, volume))
     if has_no_files(snapshot, node, name) or not has_one_place(snapshot, volume):
         return False

@@ -1,6 +1,6 @@
 """Keeps replicas that share their volumes on one node, and gives no node's volume to two replicas of a database.
 
-`queries.replica_volumes` says which of the two a service needs.
+`queries.replica_volumes` says whether a service's replicas share their volumes, or each need their own.
 """
 
 from collections.abc import Iterable
@@ -20,8 +20,8 @@ from orchestrator.core.volumes.slot_data import data_of_service
 def wants_one_node(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service has several tasks that must run on one node, because they expect the same files.
 
-    If the service does not say whether its replicas share files, this holds once a task has written some. It does not
-    hold if a swarm upgrade has recorded the service as a database."""
+    If the service does not say whether its replicas share files, the result is true once a task has written some. The
+    exception is a service that a swarm upgrade has recorded as a database."""
     if not has_several_tasks(service):
         return False
     sharing = sharing_of(snapshot, service)
@@ -36,7 +36,7 @@ def volumes_written_by(snapshot: Snapshot, service: Service) -> set[str]:
 
 
 def exclusive_places(snapshot: Snapshot, service: Service) -> set[tuple[int, str]]:
-    """Each slot of a database whose replicas need a node each, with the id of the node that has its volume."""
+    """Pairs of a slot and the id of the node with its volume, for a database whose replicas each need their own node."""
     if not (names := exclusive_volumes(snapshot, service)):
         return set()
     slots = {task.slot for task in snapshot.tasks.of_service(service.id) if is_wanted(task)}
@@ -45,9 +45,10 @@ def exclusive_places(snapshot: Snapshot, service: Service) -> set[tuple[int, str
 
 
 def why_volume_is_taken(snapshot: Snapshot, task: Task, node: Node) -> Waiting | None:
-    """The status of a database's task that would get the directory of another replica on this node. None if it would not.
+    """The status of a database's task that must wait, because the volume on this node belongs to another replica. Else None.
 
-    The scheduler counts only live tasks. So this looks at those that are stopping, and at slots that have no task there."""
+    The scheduler counts only live tasks. So this also looks at tasks that are stopping, and at slots that have no task
+    there."""
     service = snapshot.services.get(task.service_id)
     if service is None or not (names := exclusive_volumes(snapshot, service)):
         return None

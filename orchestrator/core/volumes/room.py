@@ -1,8 +1,8 @@
 """Says whether a node has the resources, ports and devices for the tasks that would move there. Pure.
 
 A task that moves with its volumes stops before its successor gets a node. So the scheduler does not count it on its
-target, and several moves could choose the same room. `arrivals` lists these tasks. `scheduler.move_room` keeps their
-room from other tasks.
+target, and several moves could rely on the same free resources. `arrivals` lists these tasks. `scheduler.move_room`
+reserves their resources, so that other tasks do not take them.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -33,6 +33,7 @@ class Need(NamedTuple):
 
     @property
     def owner(self) -> Owner:
+        """The id of the service, and the number of the slot."""
         return self.task.service_id, self.task.slot
 
 
@@ -65,7 +66,9 @@ def stops_tasks(home: VolumeHome) -> bool:
 
 
 def arrivals(snapshot: Snapshot, users: Users) -> list[Arrival]:
-    """The slots whose volumes move, and those whose volumes have arrived while their tasks have no node yet."""
+    """The slots that are following their volumes to another node.
+
+    Their volumes are still moving, or have arrived while their tasks have no node yet."""
     found: dict[tuple[str, Owner], Arrival] = {}
     moving = (volume for volume in snapshot.volumes if volume.home.next_node_id)
     for volume in sorted(moving, key=lambda each: (stops_tasks(each.home), each.id)):
@@ -90,8 +93,8 @@ def _arrivals_awaiting_placement(snapshot: Snapshot) -> Iterator[Arrival]:
 class Rooms:
     """The free resources of each node, less those of the tasks that are moving there with their volumes.
 
-    Use one instance for one decision, and add the moves that it plans. `only_stopped`: moves whose tasks still run on
-    the old node reserve nothing."""
+    Use one instance for one decision, and add the moves that it plans. With `only_stopped`, moves whose tasks still run
+    on the old node reserve nothing."""
 
     def __init__(self, snapshot: Snapshot, users: Users, *, only_stopped: bool = False) -> None:
         self._snapshot, self._users, self._only_stopped = snapshot, users, only_stopped

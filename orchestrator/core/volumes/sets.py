@@ -1,7 +1,8 @@
 """Finds the volumes whose data must match, because rows in one may name files in another.
 
-Volumes are related if services of one stack use them, or one service does, also through further volumes. Related volumes with
-copies and the same primary node are a set (`Volume.copy_set`): the node copies them at one moment, and they fail over together.
+Volumes are related if services of one stack use them, or one service does, also through further volumes. Related
+volumes with copies and the same primary node are a *copy set* (`Volume.copy_set`): the node copies them at one moment,
+and they fail over together.
 """
 
 from collections import defaultdict
@@ -42,7 +43,7 @@ def _related_volumes(snapshot: Snapshot) -> Mapping[str, frozenset[str]]:
 
 
 def copy_sets(snapshot: Snapshot) -> Mapping[str, str]:
-    """The value of `Volume.copy_set` by volume id, for the volumes that are not alone. It is the lowest id in the set."""
+    """Maps the id of each volume that fails over together with others to the lowest id among them (`Volume.copy_set`)."""
     copied = [each for each in snapshot.table(kinds.VOLUME) if each.spec.copies.count and each.home.node_id]
     if len(copied) <= 1:
         return {}
@@ -54,10 +55,10 @@ def copy_sets(snapshot: Snapshot) -> Mapping[str, str]:
 
 
 def volumes_promoted_with(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
-    """The other volumes of the copy set that are promoted with this one, except those of a quorum's members.
+    """The other volumes that fail over or are promoted together with this one. Those of a quorum's members never are.
 
-    If this volume has a lease, the operator need not confirm that its node is off. So only volumes with a lease follow
-    it then."""
+    If this volume has a lease, its node stops its tasks by itself, so the operator need not confirm that the node is
+    off. Then only volumes that also have a lease are included."""
     node = snapshot.nodes.get(volume.home.node_id)
     others = [each for each in others_in_set(snapshot, volume) if not quorum_using(snapshot, each)]
     return [each for each in others if report_of(node, each).leased or not report_of(node, volume).leased]
@@ -71,10 +72,11 @@ def failover_time(snapshot: Snapshot, volume: Volume) -> float:
 
 
 def volumes_with_later_writes(snapshot: Snapshot, name: str, rewind: Rewind) -> Mapping[str, float]:
-    """The volumes of the same stack or service that keep writes from the period that this one loses by `rewind`.
+    """The volumes of the same stack or service that keep writes from the period that this one loses by going back in time.
 
-    The result is sorted by name. Each value is the time of the last such write, in seconds since the epoch. It leaves
-    out the volumes of other replicas and members, because their program synchronizes them itself."""
+    `rewind` gives that period. The result is sorted by name. Each value is the time of the last such write, in seconds
+    since the epoch. The volumes of other replicas and cluster members are left out, because their program synchronizes
+    them itself."""
     to, mounts = seconds_of(rewind.to), list(_mounts(snapshot))
     own = {(service.id, slot) for service, slot, used, _ in mounts if used == name}
     specs = [snapshot.services[service_id].spec for service_id, _ in own]

@@ -1,10 +1,8 @@
-"""Lists the anonymous volumes of a node that are set aside (`Node.set_aside`), and says which of them are not worth
-keeping.
+"""Lists the unused anonymous volumes that a node keeps for a rollback, and says which of them are not worth keeping.
 
-A volume that is set aside is unused, but stays for a while so that a rollback can restore it. That happens if its
-service is removed, if it began with the image's files, or if its task has stopped and no task inherits it. Its entry
-remembers what a rollback must know, because the tasks are forgotten sooner. The node removes the volume when its time
-is over.
+Such a volume is *set aside* (`Node.set_aside`). That happens if its service is removed, if it began with the image's
+files, or if its task has stopped and no task inherits it. Its entry in the list stores what a rollback must know,
+because the tasks are deleted sooner. The node removes the volume when its time is over.
 """
 
 from collections import defaultdict
@@ -27,9 +25,9 @@ type _Entries = dict[str, SetAsideVolume]  # by name
 
 
 class SetAside:
-    """Computes `Node.set_aside`, the unused anonymous volumes that a node keeps for a rollback, for one snapshot.
+    """Computes `Node.set_aside`, the unused anonymous volumes that a node keeps for a rollback. Valid for one snapshot.
 
-    The volumes in `mounted` are never set aside, because services mount them by name."""
+    The volumes in `mounted` are never listed, because services mount them by name."""
 
     def __init__(self, snapshot: Snapshot, now: float, mounted: set[str]) -> None:
         self._snapshot, self._now, self._mounted = snapshot, now, mounted
@@ -38,7 +36,9 @@ class SetAside:
     def entries(
         self, node: Node, volumes: Mapping[str, AnonymousOwner], removed: Collection[str]
     ) -> list[SetAsideVolume]:
-        """The new `Node.set_aside`. The node reports `volumes`, and `removed` has the ids of removed services."""
+        """The node's new list of volumes to keep for a rollback.
+
+        The node reports `volumes`, and `removed` has the ids of removed services."""
         old = {each.volume.name: each for each in node.set_aside}
         # A task's last status may name a volume before its node reports it.
         names = {name for name, each in old.items() if self._now < seconds_of(each.since) + anonymous.REPORT_DELAY}
@@ -75,7 +75,9 @@ class _ServiceVolumes:
         self._snapshot, self._service = snapshot, service
 
     def is_set_aside(self, name: str, owner: AnonymousOwner, old: Collection[str]) -> bool:
-        """Whether a volume is set aside, although its service exists. `old` are the names in the node's list so far."""
+        """Whether a volume of this existing service is unused, and stays only for a rollback.
+
+        `old` has the names that are in the node's list so far."""
         if not keeps_anonymous_volumes(self._service.spec):
             return False
         original = name.rpartition(".")[0] if is_superseded_volume(name) and not owner.has_image_files else name
@@ -104,7 +106,7 @@ class _ServiceVolumes:
 
     @cached_property
     def _entries(self) -> Mapping[str, _Entries]:
-        """By node id, a `SetAsideVolume` for each volume that a task names. It is on the node of the last such task."""
+        """A list entry for each anonymous volume that a task names, grouped by the id of the node that has the volume."""
         snapshot, service = self._snapshot, self._service
         last: dict[str, tuple[str, SetAsideVolume]] = {}
         for _, tasks in snapshot.tasks.slots(service.id):
@@ -137,7 +139,9 @@ def _rank(task: Task, slot: Sequence[Task]) -> int:
 
 
 def _volumes_left_by(task: Task) -> Iterator[AnonymousVolume]:
-    """The task's anonymous volumes with data, and those that its node has set aside. Only those of its own slot."""
+    """The task's anonymous volumes with data, and those in which its node has saved its changes to the image's files.
+
+    Names that belong to another slot are ignored."""
     yield from anonymous.volumes_with_data(task)
     for each in task.status.anonymous_volumes:
         if owner_of_anonymous(each.set_aside_name) == AnonymousOwner(task.service_id, task.slot, has_image_files=True):
@@ -145,7 +149,7 @@ def _volumes_left_by(task: Task) -> Iterator[AnonymousVolume]:
 
 
 class _Candidate(NamedTuple):
-    """A volume that is set aside, and may be removed early. Sorts from the oldest to the newest."""
+    """An unused volume that is kept for a rollback, and may be removed early. Sorts from the oldest to the newest."""
 
     task_index: int
     name: str
@@ -154,10 +158,11 @@ class _Candidate(NamedTuple):
 
 
 def surplus_volumes(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVolume]]) -> set[tuple[str, str]]:
-    """The node id and name of each set-aside volume to remove now. Each slot and path keeps its largest and newest.
+    """The node id and name of each volume that was kept for a rollback, but should be removed now.
 
-    `lists` has the entries of each node. Only a node that has run the slot can displace another's volume. A volume
-    stays while its size is not known, while the tasks of a removed service stop, and while it moves."""
+    Each slot keeps only the largest and the newest volume of each path. `lists` has the entries of each node. Only a
+    node that has run the slot can displace another node's volume. A volume stays while its size is not known, while the
+    tasks of a removed service stop, and while it moves."""
     series: defaultdict[str, list[_Candidate]] = defaultdict(list)
     for node_id, entries in lists.items():
         sizes = {each.name: each.size_bytes for each in snapshot.nodes[node_id].description.used_volumes}

@@ -1,7 +1,8 @@
 """Keeps two tasks from writing to storage that several nodes reach: a volume with options or a plugin, or a network directory.
 
-A host that has lost the managers may still reach that storage. If its task has a lease, the host kills it in time. Otherwise
-nothing stops it. So the successor of a sole writer (`Task.is_sole_writer`) waits until the node returns, or is removed.
+A host that has lost the managers may still reach that storage. If its task has a *lease*, a permission to run that the
+managers must renew, the host kills the task in time. Otherwise nothing stops it. So if only one task may write
+(`Task.is_sole_writer`), the next task waits until the node returns, or is removed.
 """
 
 from collections.abc import Iterator
@@ -98,7 +99,7 @@ def _may_share_storage(snapshot: Snapshot, old: Task, new: Task) -> bool:
 
 
 def _common_storage(snapshot: Snapshot, old: Task, new: Task, spec: TaskSpec) -> set[str]:
-    """The shared storage that `old` writes to, and `new` mounts. `spec` is that of the new task's whole pod."""
+    """The shared storage that `old` writes to, and `new` mounts. `spec` includes the new task's sidecars."""
     used = {in_slot(mount.source, new.service_name, new.slot) for mount in spec.container.mounts}
     return used & shared_storage_of(snapshot, old)
 
@@ -106,7 +107,7 @@ def _common_storage(snapshot: Snapshot, old: Task, new: Task, spec: TaskSpec) ->
 def why_waits_for_old_writer(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Waiting | None:
     """The status of a task that must be the only writer of shared storage, and waits for an old task on a lost node.
 
-    None if it need not wait. `spec` is that of the task's whole pod."""
+    None if it need not wait. `spec` includes the task's sidecars."""
     if not task.is_sole_writer:
         return None
     for old in _earlier_writers(snapshot, task):
@@ -120,7 +121,9 @@ def why_waits_for_old_writer(snapshot: Snapshot, task: Task, spec: TaskSpec) -> 
 
 
 def _earlier_writers(snapshot: Snapshot, task: Task) -> Iterator[Task]:
-    """The tasks that may still write: those of its slot, and before its first start those of removed services."""
+    """The older tasks that may still write to shared storage.
+
+    These are tasks of the same slot. Before the slot's first start, the tasks of removed services are included too."""
     slot = tasks_of_slot(snapshot, task)
     yield from (old for old in slot if may_still_write(snapshot, old))
     for service_id in () if any(map(has_run, slot)) else sorted(snapshot.tasks.service_ids()):
@@ -131,7 +134,7 @@ def _earlier_writers(snapshot: Snapshot, task: Task) -> Iterator[Task]:
 
 
 def shared_storage_of(snapshot: Snapshot, task: Task) -> set[str]:
-    """The shared volumes and the network directories that the task's pod writes to."""
+    """The shared volumes and the network directories that the task or its sidecars write to."""
     revision = pod_revision_of(snapshot, task)
     mounts = () if revision is None else shared_volumes(snapshot, revision.spec.task)
     sidecars = (sidecar_task(snapshot, each.id, task) for each in sidecars_of(snapshot, task.service_id))

@@ -75,7 +75,7 @@ def check_regained_volumes(snapshot: Snapshot, service: types.Service, restored:
 
 
 def writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec) -> list[str]:
-    """Warns of second writers that the service did not have `before`."""
+    """Warns if `spec` lets two tasks write to a volume at once, unless the spec `before` did so already."""
     known = set(_warnings(snapshot, before))
     return [warning for warning in _warnings(snapshot, spec) if warning not in known]
 

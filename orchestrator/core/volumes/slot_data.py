@@ -1,8 +1,9 @@
-"""The record of where a slot's data is: its named volumes, and the directories of its host.
+"""Records on which node a slot has its named volumes and its bind-mounted host directories.
 
-Tasks show most of it: the last one that ran with a volume, or that changed a directory, tells the node, unless it
-never took over from an older one. The reaper keeps these tasks. What no task can show is stored in `Service.slot_data`: that
-the node was removed, and that a user has released the slot. A stored entry holds until another task of the slot uses that data.
+Tasks show most of that. The last task that ran with a volume, or that changed a directory, tells the node, unless it
+never took over from an older task. The reaper does not delete these tasks. Two facts that no task can show are stored
+in `Service.slot_data`: that the node was removed, and that a user has *released* the slot, so that it may start empty.
+A stored entry holds until another task of the slot uses that data.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -28,7 +29,9 @@ def tasks_of_slot(snapshot: Snapshot, task: Task) -> Sequence[Task]:
 
 
 def data_of(snapshot: Snapshot, task: Task) -> list[SlotData]:
-    """Where the data of this task's slot is, the last used at the end. It includes mounts that the service no longer has."""
+    """Where this task's slot has its volumes and directories, the most recently used last.
+
+    The result includes mounts that the service no longer has."""
     stored = (snapshot.services.get(task.service_id) or Service()).slot_data
     found = {(each.kind, each.name): _with_rejoined_node(snapshot, each) for each in stored if each.slot == task.slot}
     past = {key: each.past_tasks for key, each in found.items()}
@@ -74,7 +77,7 @@ def with_data(snapshot: Snapshot, service: Service, entries: Iterable[SlotData])
 
 
 def released_entry(entry: SlotData, node_id: str = "") -> SlotData:
-    """The `SlotData` that releases a slot from this data. It then starts empty on `node_id`, by default anywhere."""
+    """The `SlotData` that lets a slot give up this data. The slot then starts empty on `node_id`, by default anywhere."""
     return SlotData(slot=entry.slot, kind=entry.kind, name=entry.name, node_id=node_id)
 
 
@@ -108,7 +111,8 @@ def _with_rejoined_node(snapshot: Snapshot, entry: SlotData) -> SlotData:
 def _is_host_of(node: Node, entry: SlotData) -> bool:
     """Whether the node is the host that has the slot's data.
 
-    A new host may have the old one's name. So it must report the volume; the agent itself checks a directory."""
+    A new host may have the old one's name. So for a volume, the node must also report its files. For a directory, the
+    name is enough, because the agent checks the directory itself."""
     if node.description.hostname != entry.hostname:
         return False
     used = node.description.used_volumes

@@ -1,4 +1,4 @@
-"""Declares the volumes of a service's new slots, if its files gave copies or backups to the volume of each slot."""
+"""Gives the volumes of a service's new slots the copies and backups that its stack file sets for the volume of each slot."""
 
 import random
 from collections.abc import Iterator
@@ -16,9 +16,9 @@ from orchestrator.core.store.states import is_wanted
 
 
 def declare_slot_volumes(snapshot: Snapshot, service: Service) -> Iterator[Change]:
-    """Declares the missing volumes of a service that has one for each slot.
+    """Creates the missing `Volume` objects of a service that has a volume for each slot.
 
-    The new declarations have the settings of the first slot. They include the slots that autoscaling may add."""
+    They get the settings of the first slot's volume. The slots that autoscaling may add are included."""
     spec, volumes = service.spec, snapshot.table(kinds.VOLUME)
     for template in sorted({source_of(spec, mount) for mount in volume_mounts(spec.task) if "{{" in mount.source}):
         first = volumes.by_name(in_slot(template, spec.name, 1))

@@ -1,9 +1,9 @@
 """Finds the node where a task's data is.
 
-A slot that has run with a named volume is bound to that node, because the volume exists only there. A cache does not
-bind its slot: the label `swarm.fresh=true` says that an empty volume elsewhere will do. Volumes with options, such as
-NFS, bind nothing. `directories` says which directories of the host bind. Otherwise a task only prefers the node where
-its slot ran last.
+A slot that has run with a named volume must stay on that node, because the volume exists only there. That does not hold
+for a *cache*: the label `swarm.fresh=true` says that an empty volume elsewhere will do. Nor does it hold for volumes
+with options, such as NFS. `directories` says which host directories keep a slot on its node. Otherwise a task only
+prefers the node where its slot ran last.
 
 Nodes report their volumes. So a new slot finds a volume that a removed service left, or that a user restored.
 They also report volumes whose files are gone, as after a change of the disk. Tasks that use those wait.
@@ -45,7 +45,7 @@ class SlotNode(NamedTuple):
     """The node with a slot's data, or else the node where the slot ran last."""
 
     node_id: str
-    volume: str = ""  # the volume that binds the slot to the node
+    volume: str = ""  # the volume that keeps the slot on the node
     directory: str = ""  # or else the directory that does
 
     @property
@@ -73,7 +73,7 @@ def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True
 def volumes_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> list[SlotData]:
     """Where the task's slot has the volumes of `spec`, the last used first.
 
-    An entry may name a removed node, or no node if a user has released the slot from that volume."""
+    An entry may name a removed node, or no node if a user has let the slot start without that volume."""
     names = {in_slot(each, task.service_name, task.slot) for each in local_volumes(snapshot, spec, with_fresh=False)}
     found = reversed(data_of(snapshot, task)) if names else ()
     return [each for each in found if each.kind == SlotData.KIND_VOLUME and each.name in names]
@@ -115,11 +115,11 @@ def _node_with_cloned_volume(snapshot: Snapshot, task: Task, spec: TaskSpec, sou
 
 
 def _node_with_unclaimed_volume(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) -> SlotNode | None:
-    """A node that has the volume although no service uses it there. Slot 1 gets the best one.
+    """A node that has the volume although no service uses it there. Slot 1 gets the best such node, slot 2 the next.
 
-    Nodes whose reports the managers do not trust come last, so they only get slots that would start empty. Before them
-    come outdated volumes, empty ones, and those that no task has used. Of unrelated volumes, the one that was used last
-    comes first."""
+    A node is better if, in this order: it meets the constraints, the managers trust its reports, its volume is up to
+    date, the volume has files, a task has used it, and it was used more recently. So untrusted nodes only get slots
+    that would otherwise start empty."""
     service = snapshot.services.get(task.service_id)
     name = expanded(source, values_of(task, service.spec if service else ServiceSpec(), NodeDescription()))
     place, holders = 0 if is_for_slot(source) else task.slot - 1, snapshot.nodes.with_volume(name)

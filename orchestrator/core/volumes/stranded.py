@@ -1,6 +1,6 @@
 """Finds the *stranded* slots: those that cannot run on the node with their data.
 
-Only these may give their data up with `volume promote --empty`.
+Only these slots may give their data up with `volume promote --empty`.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -62,7 +62,7 @@ def stranded_nodes_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict
 
 
 def _places_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, list[DataPlace]]:
-    """`places_of` for several volumes. It reads the mounts of a service once for all of them."""
+    """For each of these volumes, the slots that have it and their nodes. The mounts of a service are read only once."""
     found: dict[str, list[DataPlace]] = {name: [] for name in names}
     services = {each.id: each for name in names for each in possible_users(snapshot, name)}
     for service in services.values():
@@ -138,7 +138,9 @@ def has_one_place(snapshot: Snapshot, volume: Volume) -> bool:
 
 
 def stranded_places(snapshot: Snapshot, places: Sequence[DataPlace]) -> list[DataPlace]:
-    """The `places` on nodes that are down or removed. If there are none, those whose slots cannot run there anyway."""
+    """The `places` whose nodes are down or removed.
+
+    If there are none, the result has those whose slots cannot run on their node for another reason."""
     lost = [each for each in places if _is_lost(snapshot, each)]
     return lost or [each for each in places if is_stranded(snapshot, each)]
 

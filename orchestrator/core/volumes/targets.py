@@ -38,7 +38,7 @@ class Targets:
         return needs_of(self._snapshot, self._group.users)
 
     def taken_name(self, node: Node) -> str:
-        """A volume's name in the group under which the node has other files, or is about to get some. Or empty."""
+        """The name of a volume in the group under which the node has, or is about to get, unrelated files. Or empty."""
         snapshot, source = self._snapshot, self._group.node
         for each in self._group.members:
             others = (other.home for other in snapshot.volumes.namesakes(each.name) if other.home.node_id != source.id)
@@ -59,6 +59,9 @@ class Targets:
         return [demand_on(self._snapshot, service) for service in self._group.services]
 
     def is_able(self, node: Node) -> bool:
+        """Whether the node is available, and the placement rules of the group's services allow it.
+
+        Free resources are not checked."""
         is_open = node.spec.availability != AVAILABILITY_PAUSE and not node.description.shutting_down
         if node.id == self._group.node.id or not (is_open and can_receive(node) and can_run(node, self._demands)):
             return False

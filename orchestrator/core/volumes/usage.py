@@ -22,7 +22,7 @@ def mounts_volume(task: types.TaskSpec, name: str) -> bool:
 
 
 def _volumes_of(task: types.Task, spec: types.ServiceSpec, snapshot: Snapshot) -> set[str]:
-    """The names of the volumes that a task mounts. Unlike `volume_names`, it needs a node and fills in all placeholders."""
+    """The names of the volumes that a task mounts, with all placeholders filled in. Empty if the task has no node."""
     node = snapshot.nodes.get(task.node_id)
     if node is None or not (mounts := volume_mounts(spec.task)):
         return set()
@@ -51,8 +51,8 @@ def tasks_using(snapshot: Snapshot, node_id: str = "") -> Mapping[tuple[str, str
 def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
     """Maps the name of each volume to the names of the services that use it.
 
-    A stopped service uses the volumes of its last tasks. Only these tasks show which names had placeholders.
-    A service keeps its anonymous volumes with data, also those that it has left behind, unless they are set aside."""
+    A stopped service uses the volumes of its last tasks. Only these tasks show which names had placeholders. A service
+    also uses its anonymous volumes with data, even on nodes that it has left, unless they stay only for a rollback."""
     found: defaultdict[str, set[str]] = defaultdict(set)
     for service in snapshot.services:
         sources = {mount.source for mount in volume_mounts(service.spec.task)}
@@ -70,9 +70,9 @@ def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
 
 
 def _anonymous_volumes_of(snapshot: Snapshot, service: types.Service) -> set[str]:
-    """The names of the service's anonymous volumes with data, except those that are set aside.
+    """The names of the service's anonymous volumes with data, except those that stay only for a rollback.
 
-    It also reads the tasks, because a node's report may be truncated."""
+    The statuses of the tasks are read too, because a node's report may be truncated."""
     names = {each.name for task in snapshot.tasks.of_service(service.id) for each in volumes_with_data(task)}
     nodes = snapshot.nodes.with_anonymous_volumes(service.id)
     names.update(
@@ -82,7 +82,9 @@ def _anonymous_volumes_of(snapshot: Snapshot, service: types.Service) -> set[str
 
 
 def holders_of(snapshot: Snapshot, volume: str) -> list[types.Node]:
-    """The nodes with the volume's current files: its primary node, else those with tasks, else its last user."""
+    """The nodes with the volume's current files.
+
+    That is its primary node if it has one, else the nodes whose tasks use it, else the node where it was used last."""
     declared = snapshot.table(kinds.VOLUME).by_name(volume) or types.Volume()
     if primary := snapshot.nodes.get(declared.home.node_id):
         return [primary]

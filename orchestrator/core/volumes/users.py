@@ -19,7 +19,7 @@ from orchestrator.core.volumes.directories import directories_of_service
 from orchestrator.core.volumes.slots import SlotNode, find_slot_node, has_no_files, is_used_by_other_slot, volumes_of
 
 RELEASED = "released"  # in place of a node, for a slot that has given up its volume and is about to get a new one
-type Owner = tuple[str, int]  # the id of a service and a slot; a sidecar has those of its pod
+type Owner = tuple[str, int]  # the id of a service and a slot; a sidecar has those of its main service
 
 
 @dataclass(frozen=True)
@@ -68,7 +68,7 @@ class _SlotLocations:
 
 
 class Users:
-    """Finds the slots that use each volume, in one snapshot. It reads all specs once, and tasks only when needed."""
+    """Finds the slots that use each volume, in one snapshot. Specs are read once, and tasks only when needed."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
@@ -80,7 +80,7 @@ class Users:
         return self._mounts.get(name, ())
 
     def labels(self, name: str) -> Mapping[str, str]:
-        """The labels that a task gives the volume. The reports of nodes have none."""
+        """The labels that a task would give the volume. They come from its spec, because nodes report no labels."""
         mounted = next(iter(self.mounts(name)), None)
         if mounted is None:
             return {}
@@ -158,10 +158,10 @@ class Users:
             yield User(service, 1, self._owner(service, 1), "", is_live=False, is_kept=False)
 
     def _node_after_drain(self, task: Task, service: Service, name: str, primary: SlotNode) -> str:
-        """The id of the node to which a drain moved the volume, away from the slot's host directory.
+        """The id of the node to which a drain moved the volume, although the slot's host directory stayed behind.
 
-        That can happen while no service uses the volume. Empty unless it is certain: the directory's node lacks the
-        volume, and only one node has it without a directory."""
+        A drain can do that while no service uses the volume. The result is empty unless the node is certain: the
+        directory's node lacks the volume, and only one node has the volume without such a directory."""
         holders = {
             node.id
             for node in nodes_reporting_volume(self._snapshot, name)

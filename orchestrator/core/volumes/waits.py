@@ -1,7 +1,7 @@
 """Writes and reads the status of a task that waits for its data.
 
 The status has only facts: a sentence, and in its `Remedy` the kind of problem and the data concerned. Advice depends on
-much that changes while the task waits, so `features.findings.storage.waits` writes it when a user asks.
+many things that change while the task waits, so `features.findings.storage.waits` writes it when a user asks.
 """
 
 from collections.abc import Sequence
@@ -78,7 +78,7 @@ def remedy_of(task: Task) -> Remedy | None:
 
 
 def needs_user(task: Task) -> bool:
-    """Whether a user must choose among conflicting contents for the task, or decide about a removed node's data."""
+    """Whether the task waits until a user chooses among conflicting versions of a volume, or decides about a removed node."""
     return (remedy := remedy_of(task)) is not None and remedy.cause != Remedy.CAUSE_UNSPECIFIED
 
 
@@ -161,7 +161,7 @@ def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
 
 
 def status_for_conflict(snapshot: Snapshot, name: str, conflict: ContentsConflict) -> Waiting:
-    """The status of a task whose volume has newer or diverged contents."""
+    """The status of a task that must wait, because newer or diverged files of its volume exist elsewhere."""
     volume = volume_named(snapshot, name)
     may_end = conflict.may_be_late_report or volume.home.promoted_node_id
     cause = Remedy.CAUSE_UNSPECIFIED if may_end else Remedy.CAUSE_CHOICE
@@ -169,7 +169,10 @@ def status_for_conflict(snapshot: Snapshot, name: str, conflict: ContentsConflic
 
 
 def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | None:
-    """Why a task waits although no node refuses it: backups are unknown, or a volume has contents but no primary."""
+    """The status of a task that must wait, because the managers do not know which files of a volume are the newest.
+
+    Either they have not looked at the volume's backups yet, or files exist, but the volume has no primary node. None if
+    the task need not wait."""
     for volume in volumes:
         if has_unknown_backups(snapshot, volume):
             return Waiting(f"waits until the managers have looked at the backups of its volume {volume.spec.name}")
@@ -184,9 +187,9 @@ def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | No
 
 
 def describe_undecided_contents(snapshot: Snapshot, volume: Volume) -> str:
-    """Lists the contents of a volume without a primary node, none of which is certainly the newest.
+    """Lists where files of a volume exist, if the volume has no primary node because none are certainly the newest.
 
-    The text follows the volume's name in a sentence. Empty if the volume has no contents."""
+    The text follows the volume's name in a sentence. Empty if the volume has no files anywhere."""
     found = [str(each) for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
     return (
         f"has no contents that are certainly the newest; there is {' and '.join(found[:MAX_CONTENTS])}" if found else ""
@@ -219,7 +222,7 @@ def _waits_for_move(snapshot: Snapshot, volume: Volume) -> Waiting:
 def _why_apart(snapshot: Snapshot, volumes: Sequence[Volume], where: Sequence[str]) -> Waiting:
     """The status of a task whose volumes have different primary nodes.
 
-    It names a lost or conflicting volume first, because that cannot move."""
+    A lost or conflicting volume is named first, because such a volume cannot move."""
     if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
         reason = f"its volume {lost.spec.name} {describe_loss(snapshot, lost)}"
         return awaits_data(Remedy.KIND_NODE_UNUSABLE, _on_primary(lost), reason)
@@ -233,7 +236,7 @@ def _why_apart(snapshot: Snapshot, volumes: Sequence[Volume], where: Sequence[st
 
 
 def status_for_split_data(snapshot: Snapshot, name: str, holder: Node, here: Node) -> Waiting:
-    """The status of a task that would start on `here` with an empty volume, although `holder` has its contents."""
+    """The status of a task that would start on `here` with an empty volume, although the node `holder` has its files."""
     with_volume, with_rest = node_reference(snapshot, holder), node_reference(snapshot, here)
     problem = f"its volume {name} is on {with_volume}, but its other data is on {with_rest}"
     return awaits_data(

@@ -34,15 +34,16 @@ def _data_of(spec: TaskSpec, task: Task, *, is_database: bool) -> set[str]:
 
 
 class OldWriters:
-    """Finds the tasks of one snapshot that should stop but may still write. It ignores nodes that are not ready."""
+    """Finds the tasks of one snapshot that should stop but may still write. Tasks on nodes that are not ready are ignored."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
 
     def why_wait(self, task: Task, spec: TaskSpec) -> str:
-        """Why the task must wait for an old task that uses the same data.
+        """Why the task must wait for an old task that uses the same data. Empty if it need not wait.
 
-        Empty if it need not wait. A prepared task does not start before its own slot is free."""
+        A task that is only being prepared ignores the old tasks of its own slot, because it starts only after they have
+        stopped."""
         names = _data_of(spec, task, is_database=task.role == DATA_ROLE_DATABASE)
         in_its_slot = self._snapshot.tasks.in_slot(task.service_id, slot_key(task))
         own = self._stopping(in_its_slot) if names and task.desired_state == TASK_STATE_RUNNING else ()

@@ -13,7 +13,7 @@ _SWITCHES = (SINGLETON_LABEL, DATABASE_LABEL, SNAPSHOT_LABEL)
 
 
 def check_boolean_labels(spec: ServiceSpec, known: ServiceSpec) -> None:
-    """Raises InvalidArgument if a boolean label gets a value other than true or false. That would end a protection.
+    """Raises InvalidArgument if a boolean label gets a value other than true or false, which would turn a protection off.
 
     `known` is the stored spec, or empty. `gate.admit` does not call this, because the rollback of a stack must still be
     able to restore any value."""

@@ -16,7 +16,7 @@ from orchestrator.validation.quorums import failover_refusals
 def check_failover(snapshot: Snapshot, changes: Collection[Change]) -> None:
     """Raises FailedPrecondition if the changes give a member of a quorum a volume with `failover`.
 
-    It takes a whole transaction, because a deployment may turn the failover off and add the label at once."""
+    The whole transaction is checked at once, because a deployment may turn the failover off and add the label at once."""
     written = [each.object for each in changes if isinstance(each, Create | Update)]
     if not any(map(_has_failover_or_quorum, written)):
         return

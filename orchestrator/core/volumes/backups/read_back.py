@@ -30,7 +30,7 @@ def interval_of(cluster: Cluster | None) -> float:
 
 
 def progress_of(subject: Subject) -> ReadBack:
-    """How far the repository with the newest backup has been read back."""
+    """How far the verification of the repository with the newest backup has come."""
     return read_back_of(subject.backup, subject.backup.stored_in)
 
 
@@ -50,9 +50,9 @@ def can_read(snapshot: Snapshot, subject: Subject) -> bool:
 
 
 def is_due(progress: ReadBack, interval: float, now: float) -> bool:
-    """Whether the next part should be read back.
+    """Whether the next part of a backup repository should be verified now.
 
-    `now` is the wall-clock time. If the last attempt lies in the future, the clock was corrected."""
+    `now` is the wall-clock time. If the last attempt lies in the future, the clock was corrected, and the part is due."""
     rested = now - seconds_of(progress.attempted_at)
     is_planned = now >= seconds_of(progress.planned_at) or rested >= interval  # the period may have become shorter
     return rested < 0 or (is_planned and rested >= interval / 2)
@@ -84,7 +84,7 @@ def progress_after_failure(progress: ReadBack, problem: str, now: float) -> Read
 
 
 def _planned_at(progress: ReadBack, now: float) -> float:
-    """When the part that was just tried was due."""
+    """When the verification of the part that was just tried was due."""
     return min(seconds_of(progress.planned_at) or now, now)
 
 

@@ -54,7 +54,9 @@ def due_at(snapshot: Snapshot, subject: Subject) -> float:
 
 
 def planned_at(snapshot: Snapshot, subject: Subject) -> float:
-    """Like `due_at`, but without retries and the backups that follow releases."""
+    """The wall-clock time of the next backup by the schedule. 0 (at once) if the settings changed or a user requested one.
+
+    Retries and the backups that follow releases are not considered."""
     plan, status = subject.spec.backups, subject.backup
     if (status.plan, status.secret_id, status.served) != (plan, secret_id(snapshot, plan), status.requested):
         return 0.0
@@ -62,7 +64,7 @@ def planned_at(snapshot: Snapshot, subject: Subject) -> float:
 
 
 def _unplanned_at(snapshot: Snapshot, subject: Subject) -> float:
-    """The time of a retry, or of the backup that follows a release."""
+    """The wall-clock time of a retry, or of the backup that follows a release. Infinite if neither is needed."""
     status, last = subject.backup, seconds_of(subject.backup.attempted_at)
     if status.problem and not status.incomplete:
         has_other_contents = isinstance(subject, Volume) and seconds_of(subject.home.since) > last
@@ -139,8 +141,8 @@ def protected_backups(status: BackupStatus, target: str) -> list[BackupSet]:
 def repository_of(snapshot: Snapshot, subject: Subject) -> BackupRepository:
     """The repository for the next backup of a volume or of the swarm's state. Raises NotFound.
 
-    While backups are being read, the retention removes none. restic's lock alone would not cover the time between two
-    fetches."""
+    While something reads backups, the retention policy removes none. restic's lock alone would not cover the time
+    between two reads."""
     found = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
     found.has_backups = subject.backup.stored_in == found.plan.target
     found.is_damaged = bool(read_back_of(subject.backup, found.plan.target).damage)

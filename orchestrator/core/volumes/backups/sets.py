@@ -1,9 +1,9 @@
 """Decides which volumes are backed up together, and when. Pure.
 
-The volumes of a stack that have the same schedule form a group. The volumes of a quorum's members are in one group, whatever
-their schedules are. If one is due, all are backed up at one instant, as a set.
-Those that cannot be backed up are left out, and the set is partial. A failed volume is tried again alone, so that it does not
-freeze the others every few minutes. When all can be backed up again, a complete set follows at once.
+The volumes of a stack that have the same schedule form a group. The volumes of a quorum's members are in one group,
+whatever their schedules are. If one is due, all are backed up at one instant. These backups are a *backup set*. Volumes
+that cannot be backed up are left out, and the set is partial. A failed volume is tried again alone, so that it does not
+pause the containers of the others every few minutes. When all can be backed up again, a complete set follows at once.
 """
 
 from collections import defaultdict
@@ -36,16 +36,18 @@ class BackupOwner(NamedTuple):
 
 
 class DueSet(NamedTuple):
+    """Volumes that should be backed up now, at one instant. `is_partial` if some volumes of their group are missing."""
+
     stack: str  # empty if the volumes belong to none
     volumes: Sequence[Volume]
     is_partial: bool = False
 
 
 def owner_of(snapshot: Snapshot, volume: Volume) -> BackupOwner:
-    """The owner of the volume's backup set.
+    """The stack, service or volume under whose name the volume is backed up together with others.
 
-    The volume's stack label is trusted only if its name begins with that stack's. Teams own names, but any user can
-    write labels."""
+    The volume's stack label is trusted only if the volume's name begins with that stack's. Teams own names, but any
+    user can write labels."""
     name, stack = volume.spec.name, volume.spec.labels.get(STACK_LABEL)
     if stack and name.startswith(f"{stack}_"):
         return BackupOwner(stack, is_stack=True)
@@ -79,7 +81,9 @@ def backup_groups(snapshot: Snapshot) -> Iterator[tuple[BackupOwner, list[Volume
 
 
 def last_complete_set_at(volumes: Sequence[Volume], now: float) -> float:
-    """The wall-clock time of the newest backup set with all these volumes, or 0. For one volume, any backup will do."""
+    """The wall-clock time at which all these volumes were last backed up at one instant, or 0.
+
+    For a single volume, any backup will do."""
     if len(volumes) == 1:
         return backed_up_at(volumes[0].backup, now)
     date = max(set.intersection(*({each.at.seconds for each in volume.backup.sets} for volume in volumes)), default=0)
@@ -118,7 +122,7 @@ def _volumes_with_backup_target(snapshot: Snapshot) -> list[Volume]:
 
 
 def _awaits_set(volume: Volume) -> bool:
-    """Whether the volume's newest backup is in no complete set, so that one is due at once.
+    """Whether the volume's newest backup was made without the rest of its group, so that a backup of all is due at once.
 
     False if the last attempt has left a `set_problem`. The next attempt then waits for the schedule."""
     status = volume.backup

@@ -1,9 +1,8 @@
-"""Chooses the backups that the retention spares, so that one intact backup outlasts damage that is not known yet. Pure.
+"""Chooses the backups that the retention policy keeps, so that an intact backup outlasts undetected damage. Pure.
 
-A backup is *verified* once all parts of its repository were read after it, and found intact. It stays until a newer one is
-verified. The next in line is the *candidate*: the newest backup from before the current pass over all parts. It stays too.
-
-A backup becomes the candidate only when it is recorded, because no other backup can be removing it then.
+A backup is *verified* once all parts of its repository were read after it, and found intact. It stays until a newer one
+is verified. The next in line is the *candidate*: the newest backup from before the current pass over all parts. It
+stays too. A backup becomes the candidate only when it is recorded, because no other backup can be removing it then.
 """
 
 from copy import deepcopy
@@ -18,7 +17,7 @@ from orchestrator.core.volumes.backups.read_back import PARTS, is_due, store_pro
 def record_backup(status: BackupStatus, interval: float, now: float) -> None:
     """Records that a backup was just made. It becomes the next one to verify, unless another is being verified.
 
-    `interval` is 0 if backups are not verified. The retention then spares none."""
+    `interval` is 0 if backups are not verified. The retention policy then protects none."""
     progress = deepcopy(read_back_of(status, status.stored_in))
     has_begun = progress.intact_parts or is_due(progress, interval, now)  # a part that is due may be under way
     if not interval:
