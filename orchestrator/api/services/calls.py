@@ -217,7 +217,7 @@ class ServiceCalls(TrustCalls):
         found = replacements_losing_files(snapshot, found, await self._volumes.empty(snapshot, found))
         if found and request.keeps_data and not request.dry_run:
             raise emptying_refusal(list(map(str, found)))
-        return [each.sentence("gets") for each in found]
+        return [each.describe("gets") for each in found]
 
     async def _note_failure(
         self, request: control_pb2.UpdateServiceRequest, user: str

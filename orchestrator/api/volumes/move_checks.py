@@ -33,7 +33,7 @@ def holder_of(snapshot: Snapshot, users: Users, name: str) -> Node:
     if not volume_pins_tasks(snapshot, name, (each.spec for each in users.mounts(name))):
         raise FailedPrecondition(f'volume "{name}" is a cache, or has options or a plugin, so it never moves')
     check_not_global(snapshot, name)
-    used = {user.node_id for user in users.of(name) if user.node_id in snapshot.nodes}
+    used = {user.node_id for user in users.slots_of_volume(name) if user.node_id in snapshot.nodes}
     node_ids = {volume.home.node_id} - {""} or used or _with_files(snapshot, name)
     if not node_ids:
         raise NotFound(
@@ -44,7 +44,9 @@ def holder_of(snapshot: Snapshot, users: Users, name: str) -> Node:
         nodes = some_of(sorted(map(snapshot.nodes.name_of, node_ids)))
         way = "to move one: swarmctl service move SERVICE.SLOT NODE" if used else "a drain moves the one of its node"
         raise FailedPrecondition(f'the volumes "{name}" on {nodes} are different ones; {way}')
-    return ready_source(snapshot, name, node_ids.pop(), next((user.service for user in users.of(name)), None))
+    return ready_source(
+        snapshot, name, node_ids.pop(), next((user.service for user in users.slots_of_volume(name)), None)
+    )
 
 
 def _with_files(snapshot: Snapshot, name: str) -> set[str]:
@@ -76,7 +78,7 @@ def check_move(snapshot: Snapshot, users: Users, group: Group, target: Node, roo
         _check_free(snapshot, group.node, member)
     for service in group.services or [Service()]:
         _check_runs(snapshot, service, target)
-    if name := Targets(snapshot, users, group, rooms).taken_name(target):
+    if name := Targets(snapshot, users, group, rooms).conflicting_volume_name(target):
         remove = swarmctl("volume rm --node {} {}", node_reference(snapshot, target), name)
         raise FailedPrecondition(
             f'node "{node_name(target)}" has another volume "{name}", which a move never overwrites; '
@@ -89,7 +91,7 @@ def take_room(rooms: Rooms, target: Node, needs: Sequence[Need]) -> None:
     """Counts tasks that will move to the target. Raises FailedPrecondition if it has no room for them."""
     if why := rooms.why_full(target, needs):
         raise FailedPrecondition(f'node "{node_name(target)}" {why}; choose another node, or make room there')
-    rooms.promise(target, needs)
+    rooms.reserve(target, needs)
 
 
 def _check_free(snapshot: Snapshot, node: Node, member: GroupedVolume) -> None:

@@ -210,7 +210,9 @@ def _source_of(snapshot: Snapshot, users: Users, service: types_pb2.Service, nam
             f"volume {name} cannot move: only .Task.Slot and .Service.Name may be placeholders in its name"
         )
     volume = snapshot.volumes.in_slot(name, service.spec.name, slot) or volume_named(snapshot, name)
-    own = (user.node_id for user in users.of(name) if user.service.id == service.id and slot in (0, user.slot))
+    own = (
+        user.node_id for user in users.slots_of_volume(name) if user.service.id == service.id and slot in (0, user.slot)
+    )
     if not slot and not volume.home.node_id:
         check_one_primary(snapshot, name)
     if not (node_id := volume.home.node_id or next((each for each in own if each in snapshot.nodes), "")):

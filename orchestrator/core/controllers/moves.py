@@ -61,4 +61,4 @@ def _new_task_for_move(snapshot: Snapshot, move: Move, now: float, task_id: str)
         sidecars=move.task.sidecars,
     )
     task = with_role(snapshot, service, task)
-    return DataSettings(snapshot, service).applied_to(ReadinessPlanner(snapshot, service).add_checks_to(task))
+    return DataSettings(snapshot, service).add_settings_to(ReadinessPlanner(snapshot, service).add_checks_to(task))

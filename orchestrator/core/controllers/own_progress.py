@@ -14,7 +14,7 @@ def measure_own_change(snapshot: Snapshot, own: OwnChange, before: UpdateStatus,
 
     If a later change has replaced this one, or it was undone, the outcome says so even if the service has converged."""
     service = own.service
-    if sentence := own.overtaken():
+    if sentence := own.describe_overriding_edit():
         return RolloutProgress(OUTCOME_OVERTAKEN, sentence)
     if own.is_undone(snapshot):
         if not is_automatic_rollback(service):  # an update with only the later changes has taken the rollback's place

@@ -424,7 +424,7 @@ class ServiceView(ServiceState):
             earlier = () if opens_slot else reversed(self.snapshot.tasks.in_slot(self.service.id, key))
             old = next((each for each in earlier if revision_id in ("", each.revision_id)), None)
             task.sidecars[:] = next_sidecars(self.snapshot, self.service.id, old, is_update=not revision_id)
-        return Create(self._data_settings.applied_to(self._readiness_planner.add_checks_to(task)))
+        return Create(self._data_settings.add_settings_to(self._readiness_planner.add_checks_to(task)))
 
     @cached_property
     def _data_settings(self) -> DataSettings:

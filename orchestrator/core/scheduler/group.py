@@ -103,7 +103,7 @@ class RevisionGroup:
 
     def _why_task_must_wait(self, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
         """Why the task may start on no node at all. `volumes` are those that have a primary node, or will get one."""
-        if message := self._why_volumes_unknown or self.writers.why_wait(task, self.spec):
+        if message := self._why_volumes_unknown or self.writers.why_task_must_wait(task, self.spec):
             return Waiting(message)
         return (
             why_waits_for_old_writer(self.snapshot, task, self.spec)
@@ -166,11 +166,11 @@ class RevisionGroup:
             linked.last_node,
             *(found.node.id for each in linked.ids for found in self.cache.nodes_with_service(each)),
         }
-        used = filter(linked.are_on, (tallies[node_id] for node_id in sorted(ids) if node_id in tallies))
+        used = filter(linked.includes_node, (tallies[node_id] for node_id in sorted(ids) if node_id in tallies))
         allowed = [found for found in used if all(each.allows(found.node) for each in constraints)]
         allowed.sort(key=lambda found: found.by_service.get(task.service_id, 0))
-        nearest = min(map(self.sharing.distance, allowed), default=0)
-        best = [found.node.id for found in allowed if self.sharing.distance(found) == nearest]
+        nearest = min(map(self.sharing.sharing_penalty, allowed), default=0)
+        best = [found.node.id for found in allowed if self.sharing.sharing_penalty(found) == nearest]
         return best or ([home] if home else [])
 
     def _assign_to_data_node(self, task: Task, location: Location) -> Generator[Change, None, bool]:

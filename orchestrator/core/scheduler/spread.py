@@ -145,11 +145,11 @@ class SpreadTree:
         failures = avoided.get(node_id, 0)
         rank = leaf.ranks[node_id] = (
             bool(failures and companions.direct.ids),
-            0 if failures else companions.distance(tally),
+            0 if failures else companions.sharing_penalty(tally),
             len(tally.conflicts(revision.spec.name, self._avoid, preferred=True))
             if self._avoid or tally.avoided
             else 0,
-            0 if failures else companions.distance_from_copied(tally),
+            0 if failures else companions.failover_penalty(tally),
             tally.by_revision.get(revision.id, 0) + failures,
             failures,
             tally.node.description.memory_shortage,

@@ -35,8 +35,8 @@ def turn_update_into_canary(
     after = snapshot.with_changes(update)
     updated = after.services[service.id]
     revision = after.revisions[updated.revision_id]
-    _check_service(service, request)
-    _check_change(service, updated)
+    _check_service_allows_canary(service, request)
+    _check_change_suits_canary(service, updated)
     if any(is_singleton(each.spec) for each in (service, updated)):
         raise FailedPrecondition(
             f'service "{service.spec.name}" is a singleton, and a canary would run beside it; update it without --canary'
@@ -53,7 +53,7 @@ def turn_update_into_canary(
         ) from None
     check_canary_volumes(after, updated)
     changed = copy_of(service)
-    changed.spec.CopyFrom(_with_tasks_of(updated.spec, service.spec))
+    changed.spec.CopyFrom(_with_task_spec_of(updated.spec, service.spec))
     keep_count(service, changed)
     changed.ClearField("update_status")
     canary = changed.canary
@@ -73,7 +73,7 @@ def turn_update_into_canary(
     return Admitted(changes, writer_warnings(snapshot, together, service.spec))
 
 
-def _check_service(service: types.Service, request: UpdateServiceRequest) -> None:
+def _check_service_allows_canary(service: types.Service, request: UpdateServiceRequest) -> None:
     name = service.spec.name
     if request.canary_tasks > MAX_REPLICAS or request.canary_percent > 100:
         raise InvalidArgument(f'service "{name}": a canary has at most {MAX_REPLICAS} tasks and 100 % of the requests')
@@ -94,7 +94,7 @@ def _check_service(service: types.Service, request: UpdateServiceRequest) -> Non
         )
 
 
-def _check_change(service: types.Service, updated: types.Service) -> None:
+def _check_change_suits_canary(service: types.Service, updated: types.Service) -> None:
     old, new, name = service.spec, updated.spec, service.spec.name
     if updated.revision_id == service.revision_id:
         raise InvalidArgument(
@@ -127,11 +127,11 @@ def with_canary_spec(snapshot: Snapshot, service: types.Service) -> types.Servic
             f'service "{name}" has no canary; start one with `swarmctl service update --canary 1 --image IMAGE {name}`'
         )
     promoted = copy_of(service)
-    promoted.spec.CopyFrom(_with_tasks_of(service.spec, revision.spec))
+    promoted.spec.CopyFrom(_with_task_spec_of(service.spec, revision.spec))
     return promoted
 
 
-def _with_tasks_of(spec: types.ServiceSpec, other: types.ServiceSpec) -> types.ServiceSpec:
+def _with_task_spec_of(spec: types.ServiceSpec, other: types.ServiceSpec) -> types.ServiceSpec:
     merged = deepcopy(spec)
     merged.task.CopyFrom(other.task)
     merged.image_ports[:] = other.image_ports or spec.image_ports

@@ -59,7 +59,7 @@ def check_published_ports(snapshot: Snapshot, spec: ServiceSpec, *, service_id: 
 
     A port of the routing mesh is used on every node, so no other service can publish it in any mode. Several services can
     publish the same port in host mode. The scheduler then places their tasks on different nodes."""
-    check_mesh_ports_unused(snapshot, spec)
+    _check_wireguard_ports_unused(snapshot, spec)
     wanted = ((key, port) for port in spec.ports if port.published_port for key in port_keys([port]))
     for key, port in wanted:
         if snapshot.cluster is not None and key == ("udp", snapshot.cluster.spec.data_path_port):
@@ -76,7 +76,7 @@ def check_published_ports(snapshot: Snapshot, spec: ServiceSpec, *, service_id: 
             )
 
 
-def check_mesh_ports_unused(snapshot: Snapshot, spec: ServiceSpec) -> None:
+def _check_wireguard_ports_unused(snapshot: Snapshot, spec: ServiceSpec) -> None:
     """Raises FailedPrecondition if the service publishes a port that the WireGuard tunnels between the nodes use."""
     port = mesh_port(spec.ports)
     if port and needs_mesh(snapshot):

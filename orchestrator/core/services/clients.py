@@ -17,7 +17,7 @@ from orchestrator.core.store.service_table import ServiceTable
 from orchestrator.core.store.tables import Table
 
 
-class _Mentions:
+class _ConfigAddressIndex:
     """An index of the host names and ports that appear in the contents of configs.
 
     A config is added when `index_stack` first sees a service that mounts it. Nothing is ever removed."""
@@ -28,7 +28,7 @@ class _Mentions:
         self._stacks: WeakKeyDictionary[ServiceTable, set[str]] = WeakKeyDictionary()  # those that it has seen whole
         self._configs: set[str] = set()
 
-    def learn(self, snapshot: Snapshot, stack: str) -> None:
+    def index_stack(self, snapshot: Snapshot, stack: str) -> None:
         if stack in (stacks := self._stacks.setdefault(snapshot.services, set())):
             return
         seen = self._services
@@ -43,7 +43,7 @@ class _Mentions:
         stacks.add(stack)
 
 
-_MENTIONS: WeakKeyDictionary[Table[Config], _Mentions] = WeakKeyDictionary()
+_MENTIONS: WeakKeyDictionary[Table[Config], _ConfigAddressIndex] = WeakKeyDictionary()
 _IN_CONFIGS: dict[str, tuple[Config, Addresses]] = {}  # by id
 
 
@@ -69,8 +69,8 @@ def _find_clients(
     for host in hosts:
         for port in sorted(ports):
             yield from snapshot.services.mentioning(stack, host, port)
-    mentions = _MENTIONS.setdefault(snapshot.table(kinds.CONFIG), _Mentions())
-    mentions.learn(snapshot, stack)
+    mentions = _MENTIONS.setdefault(snapshot.table(kinds.CONFIG), _ConfigAddressIndex())
+    mentions.index_stack(snapshot, stack)
     for host in hosts:
         for config_id, mentioned in sorted(mentions.by_host.get(host, {}).copy().items()):  # another thread may add one
             if not ports.isdisjoint(mentioned):

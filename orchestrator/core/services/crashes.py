@@ -36,21 +36,21 @@ RESTART_WINDOW = 3600.0  # seconds
 type Slot = Sequence[types.Task]  # the oldest first
 
 
-class Loop(NamedTuple):
+class CrashLoop(NamedTuple):
     """A crash loop of one slot. `task` is the newest task that failed, if the slot still has it."""
 
     reason: str
     task: types.Task
 
 
-def crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) -> Loop | None:
+def crash_loop(service: types.Service, tasks: Sequence[types.Task], now: float) -> CrashLoop | None:
     """The crash loop of the first slot that has one, or None. `now` is the wall-clock time."""
     for slot in _slots_with_exits(tasks):
         for task in filter(is_wanted, slot):
-            if _fails_in_a_row(service, task, slot, now) or _crashes_again_and_again(task, slot, now):
+            if _has_loop_by_failure_count(service, task, slot, now) or _has_loop_by_history(task, slot, now):
                 if (failed := newest_failed(slot)) is not None:
-                    return Loop(failed.status.error, failed)
-                return Loop("its tasks exit soon after they start", task)
+                    return CrashLoop(failed.status.error, failed)
+                return CrashLoop("its tasks exit soon after they start", task)
     return None
 
 
@@ -92,7 +92,7 @@ def late_crashes(service: types.Service, tasks: Sequence[types.Task], now: float
         if has_crashed(task) and task.revision_id == service.revision_id and _exited_at(task) > now - RESTART_WINDOW
     ]
     late = sorted((task for task in crashed if running_seconds(task) >= STABLE_AFTER), key=_exited_at)
-    if len(late) < CRASHES or any(map(_is_loop, _slots_with_exits(crashed))):
+    if len(late) < CRASHES or any(map(_are_crashes_a_loop, _slots_with_exits(crashed))):
         return []
     may_become_loop = _exited_at(late[0]) > now - (CRASHES - 1) * SHORT_RUN
     return [] if may_become_loop else late
@@ -127,7 +127,7 @@ def _first_crash_at(slot: Slot) -> float:
     return began
 
 
-def _fails_in_a_row(service: types.Service, task: types.Task, slot: Slot, now: float) -> bool:
+def _has_loop_by_failure_count(service: types.Service, task: types.Task, slot: Slot, now: float) -> bool:
     """Whether the slot is in a crash loop, judged by the count of consecutive failures that also delays restarts.
 
     That count needs no task history, and includes tasks that never start."""
@@ -146,14 +146,14 @@ def _is_exit_intended(service: types.Service, task: types.Task, slot: Slot) -> b
     return is_job(spec) or is_periodic or restart_at(task, slot, policy) is None
 
 
-def _crashes_again_and_again(task: types.Task, slot: Slot, now: float) -> bool:
+def _has_loop_by_history(task: types.Task, slot: Slot, now: float) -> bool:
     """Whether the slot is in a crash loop, judged by its task history.
 
     The history also shows loops whose tasks run long enough to reset the count of consecutive failures."""
     opened = max((place for place, each in enumerate(slot) if each.opens_slot), default=0)
     history = [each for each in slot[opened:] if each.revision_id == task.revision_id]
     crashed = list(filter(has_crashed, history))
-    if task.status.state == types.TASK_STATE_COMPLETE or not _is_loop(crashed):
+    if task.status.state == types.TASK_STATE_COMPLETE or not _are_crashes_a_loop(crashed):
         return False
     # The first crash of a loop may have ended a run of months.
     usual = min(SHORT_RUN, max(map(running_seconds, crashed[1:][1 - CRASHES :])))
@@ -161,7 +161,7 @@ def _crashes_again_and_again(task: types.Task, slot: Slot, now: float) -> bool:
     return all(_seconds_running(each, now) < max(STABLE_AFTER, RECOVERY_FACTOR * usual) for each in later)
 
 
-def _is_loop(crashed: Slot) -> bool:
+def _are_crashes_a_loop(crashed: Slot) -> bool:
     recent = [task for task in crashed if _exited_at(task) > _exited_at(crashed[-1]) - CRASH_WINDOW]
     if len(recent) == 2:
         return _is_repeated_crash(*recent)

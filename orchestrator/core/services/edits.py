@@ -36,7 +36,7 @@ class OwnChange:
     settings: frozenset[str] = frozenset()
     later: Sequence[Edit] = ()
 
-    def overtaken(self) -> str:
+    def describe_overriding_edit(self) -> str:
         """Says who has changed one of this change's settings since. Empty if nobody has.
 
         A later restart is ignored, because it also does what an earlier restart asked for."""
@@ -128,7 +128,7 @@ def describe_edit(edit: Edit, settings: Iterable[str], service: Service) -> str:
 def with_edits(snapshot: Snapshot, changes: Iterable[Change], user: str = "", release: int = 0) -> list[Change]:
     """The same changes, but each service whose spec changes also records an `Edit`: who changed which settings."""
 
-    def noted(change: Change) -> Change:
+    def with_edit(change: Change) -> Change:
         if not (isinstance(change, Update) and isinstance(change.object, Service)):
             return change
         old = snapshot.services[change.object.id]
@@ -143,7 +143,7 @@ def with_edits(snapshot: Snapshot, changes: Iterable[Change], user: str = "", re
             del new.edits[_index_of_edit_to_drop(new.edits)]
         return Update(new)
 
-    return list(map(noted, changes))
+    return list(map(with_edit, changes))
 
 
 def _index_of_edit_to_drop(edits: Sequence[Edit]) -> int:

@@ -92,7 +92,7 @@ def admit(snapshot: Snapshot, proposal: Proposal) -> Admitted:
     if old.spec.routes and not new.spec.routes:
         changes += save_routes_in_clones(snapshot, old.spec)
     volumes = () if proposal.is_rollback else declare_slot_volumes(snapshot, new)
-    return Admitted([*yielded, *changes, *volumes], list(_warnings(snapshot, proposal, changes)))
+    return Admitted([*yielded, *changes, *volumes], list(_warnings_for_change(snapshot, proposal, changes)))
 
 
 def check_transaction(
@@ -112,7 +112,7 @@ def check_transaction(
     check_clones(snapshot, changes)
 
 
-def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change]) -> Iterator[str]:
+def _warnings_for_change(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change]) -> Iterator[str]:
     old, new = proposal.old, proposal.new
     if is_singleton(new.spec) or not never_overlaps_tasks(snapshot, new):
         yield from writer_warnings(snapshot, new.spec, old.spec)
@@ -122,7 +122,7 @@ def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change])
     yield from checks.avoidance_warnings(snapshot, new.spec, known=old.spec)
     yield from label_warnings(new.spec, old.spec)
     yield from _autoscale_warnings(snapshot, old, new)
-    yield from _added_database_warnings(snapshot, old, new)
+    yield from _new_database_replica_warnings(snapshot, old, new)
     yield from health_warnings(old.spec, new.spec)
     yield from singleton_warnings(new.spec, old.spec)
     if volume_mounts(new.spec.task) and not proposal.in_release:
@@ -141,7 +141,7 @@ def _warnings(snapshot: Snapshot, proposal: Proposal, changes: Sequence[Change])
     yield from snapshot_warnings(snapshot, old, new.spec)
 
 
-def _added_database_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
+def _new_database_replica_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
     grows = bool(old.id) and most_replicas(new.spec) > most_replicas(old.spec)
     if grows and (names := exclusive_volumes(snapshot, new)) and quorum_of(new.spec) is None:
         yield (

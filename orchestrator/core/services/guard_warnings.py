@@ -37,14 +37,14 @@ def guard_warnings(snapshot: Snapshot, before: Service, after: Service, *, rollb
     old, new = before.spec, after.spec
     if not rollback and (old.routes, old.task.networks) == (new.routes, new.task.networks):
         return []
-    known = set(_bypass_warnings(snapshot, old))
+    known = set(_guard_bypass_warnings(snapshot, old))
     return [
         *(
             _kept_guard_warnings(snapshot, after)
             if rollback
-            else _lost_guard_warnings(snapshot, old, _spec_as_served(snapshot, before, after))
+            else _lost_guard_warnings(snapshot, old, _spec_with_effective_routes(snapshot, before, after))
         ),
-        *(warning for warning in _bypass_warnings(snapshot, new) if warning not in known),
+        *(warning for warning in _guard_bypass_warnings(snapshot, new) if warning not in known),
         *console_warnings(snapshot, [new]),
     ]
 
@@ -64,7 +64,7 @@ def trusted_subnet_warnings(snapshot: Snapshot, trusted: Iterable[str]) -> Itera
             )
 
 
-def _spec_as_served(snapshot: Snapshot, before: Service, after: Service) -> ServiceSpec:
+def _spec_with_effective_routes(snapshot: Snapshot, before: Service, after: Service) -> ServiceSpec:
     """The changed spec with the routes that the proxies will really use.
 
     A cloned stack keeps the `basic-auth`, `allow` and `login` of its original, even if its Compose file leaves them out."""
@@ -99,7 +99,7 @@ def _kept_guard_warnings(snapshot: Snapshot, service: Service) -> Iterator[str]:
         yield f"the rollback keeps the guards of {some_of(names, MAX_NAMED)}; `service update --domain-add` changes them"
 
 
-def _bypass_warnings(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[str]:
+def _guard_bypass_warnings(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[str]:
     guarded = [route_name(route) for route in open_routes(spec) if guards_of(route)]
     default = snapshot.networks.by_name(DEFAULT_NETWORK)
     if guarded and default is not None and default.id in dict(networks_of(snapshot, spec.task)):

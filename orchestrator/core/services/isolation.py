@@ -60,12 +60,20 @@ def check_clones(before: Snapshot, changes: Collection[Change]) -> None:
     after = before.with_changes(changes)
     for kind, id_ in dict.fromkeys(map(key_of_change, changes)):
         old, new = before.get(kind, id_), after.get(kind, id_)
-        if kind not in _CHECKED or new is None or _specs(after, kind, new) == _specs(before, kind, old):
+        if (
+            kind not in _CHECKED
+            or new is None
+            or _specs_of_object(after, kind, new) == _specs_of_object(before, kind, old)
+        ):
             continue
         stack = clone_owning(after, new.spec.name) or stack_named(after, new.spec.labels.get(STACK_LABEL, ""))
         if not stack.HasField("copy"):
             continue
-        lost = [each for spec in _specs(after, kind, new) for each in _isolation_violations(after, stack, kind, spec)]
+        lost = [
+            each
+            for spec in _specs_of_object(after, kind, new)
+            for each in _isolation_violations(after, stack, kind, spec)
+        ]
         if lost:
             raise FailedPrecondition(
                 f'{kind.name} "{new.spec.name}" belongs to stack "{stack.spec.name}", an isolated clone of '
@@ -73,7 +81,7 @@ def check_clones(before: Snapshot, changes: Collection[Change]) -> None:
             )
 
 
-def _specs(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Any]:
+def _specs_of_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Any]:
     if obj is None:
         return []
     return list(snapshot.specs_of(obj)) if kind is kinds.SERVICE else [obj.spec]

@@ -36,17 +36,17 @@ _FILES: tuple[Kind[Any], ...] = (kinds.SECRET, kinds.CONFIG)
 _LIMIT_ADVICE = {"pids": "set a lower --limit-pids", "log_bytes": "lower the log options max-size or max-file"}
 
 
-class _Environment(Enum):
+class _QuotaCategory(Enum):
     PRODUCTION = auto()
     PREVIEW = auto()
     REHEARSAL = auto()
 
 
-def _environment_of(snapshot: Snapshot, name: str) -> _Environment:
+def _quota_category_of(snapshot: Snapshot, name: str) -> _QuotaCategory:
     clone = clone_owning(snapshot, name)
     if clone is None:
-        return _Environment.PRODUCTION
-    return _Environment.REHEARSAL if clone.copy.rehearsal_id else _Environment.PREVIEW
+        return _QuotaCategory.PRODUCTION
+    return _QuotaCategory.REHEARSAL if clone.copy.rehearsal_id else _QuotaCategory.PREVIEW
 
 
 def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
@@ -58,20 +58,23 @@ def check_quotas(before: Snapshot, changes: Collection[Change]) -> None:
     pods = [pod for _, id_ in written if (pod := pod_of(after, id_))]
     written += [(kinds.SERVICE, each.id) for pod in pods for each in pod.sidecars]  # they grow with their main service
     problems: list[str] = []
-    growths: dict[tuple[str, _Environment], Counter[str]] = defaultdict(Counter)
+    growths: dict[tuple[str, _QuotaCategory], Counter[str]] = defaultdict(Counter)
     for kind, id_ in dict.fromkeys(written):
         old, new = before.get(kind, id_), after.get(kind, id_)
         if new is None or (team := before.teams.owner_of(new.spec.name)) is None:
             continue
-        total = growths[team.id, _environment_of(after, new.spec.name)]
+        total = growths[team.id, _quota_category_of(after, new.spec.name)]
         if kind in _FILES:
             replaced = before.table(kind).by_name(new.spec.name)
             total["file_bytes"] += len(new.spec.data) - (len(replaced.spec.data) if replaced else 0)
         elif old is None or old.revision_id == new.revision_id or not is_automatic_rollback(new):
-            growth = _usage(after, new)
-            growth.subtract(_usage(before, old) if old else ())
+            growth = _usage_of_service(after, new)
+            growth.subtract(_usage_of_service(before, old) if old else ())
             total.update(growth)
-            found = *_missing_limits(team.spec, new, growth), *_exceeded_limits(after, team.spec, old or Service(), new)
+            found = (
+                *_missing_limit_obstacles(team.spec, new, growth),
+                *_exceeded_limits(after, team.spec, old or Service(), new),
+            )
             problems += (describe_with_advice(team.spec, each) for each in found)
     for (team_id, use), growth in growths.items():
         spec = before.teams[team_id].spec
@@ -92,7 +95,7 @@ def predict_quota_obstacles(
 
     A request that lacks rights never reaches `check_quotas`, and can show all its problems at once with this. `files`
     has the kind, name and size of each secret and config."""
-    total, use = Counter[str](), _Environment.PRODUCTION
+    total, use = Counter[str](), _QuotaCategory.PRODUCTION
     for kind, name, size in files:
         replaced = snapshot.table(kind).by_name(name)
         total["file_bytes"] += size - (len(replaced.spec.data) if replaced else 0)
@@ -101,21 +104,21 @@ def predict_quota_obstacles(
             check_service_spec(spec)
         except InvalidArgument:
             continue  # its numbers may mean nothing
-        use = _environment_of(snapshot, spec.name)
-        if use is _Environment.PRODUCTION and CLONE_LABEL in spec.labels:  # a new preview is not stored yet
-            use = _Environment.PREVIEW
+        use = _quota_category_of(snapshot, spec.name)
+        if use is _QuotaCategory.PRODUCTION and CLONE_LABEL in spec.labels:  # a new preview is not stored yet
+            use = _QuotaCategory.PREVIEW
         old = snapshot.services.by_name(spec.name)
         new = Service(id=old.id if old else "", spec=spec)
-        growth = _usage(snapshot, new)
-        growth.subtract(_usage(snapshot, old) if old else ())
+        growth = _usage_of_service(snapshot, new)
+        growth.subtract(_usage_of_service(snapshot, old) if old else ())
         total.update(growth)
-        yield from _missing_limits(team, new, growth)
+        yield from _missing_limit_obstacles(team, new, growth)
         yield from _exceeded_limits(snapshot, team, old or Service(), new)
     yield from _exceeded_quotas(snapshot, team, use, total, unstored=total)
 
 
 def team_usage(snapshot: Snapshot, team: TeamSpec) -> TeamUsage:
-    used, cluster = _used_by(snapshot, team, _Environment.PREVIEW), snapshot.cluster
+    used, cluster = _usage_of_team(snapshot, team, _QuotaCategory.PREVIEW), snapshot.cluster
     return TeamUsage(
         name=team.name,
         used=Quota(**{field: used[field] for field in MEASURES}),
@@ -125,24 +128,26 @@ def team_usage(snapshot: Snapshot, team: TeamSpec) -> TeamUsage:
     )
 
 
-def _usage(snapshot: Snapshot, service: Service) -> Counter[str]:
+def _usage_of_service(snapshot: Snapshot, service: Service) -> Counter[str]:
     pod = pod_of(snapshot, service.id)
     return usage_of(service, len(snapshot.nodes), snapshot.specs_of(service)[-1].task, pod.main if pod else None)
 
 
-def _used_by(snapshot: Snapshot, team: TeamSpec, use: _Environment) -> Counter[str]:
+def _usage_of_team(snapshot: Snapshot, team: TeamSpec, use: _QuotaCategory) -> Counter[str]:
     """How much of its quotas the team uses.
 
     Earlier versions of secrets and configs do not count, because members cannot remove them."""
     owns, counted = (
         name_matcher(prefixes_of(team)),
-        {use, _Environment.PRODUCTION} if use is _Environment.PREVIEW else {use},
+        {use, _QuotaCategory.PRODUCTION} if use is _QuotaCategory.PREVIEW else {use},
     )
 
     def counts(name: str) -> bool:
-        return bool(owns(name)) and _environment_of(snapshot, name) in counted
+        return bool(owns(name)) and _quota_category_of(snapshot, name) in counted
 
-    used = sum((_usage(snapshot, each) for each in snapshot.services if counts(each.spec.name)), Counter[str]())
+    used = sum(
+        (_usage_of_service(snapshot, each) for each in snapshot.services if counts(each.spec.name)), Counter[str]()
+    )
     for kind in _FILES:
         table = snapshot.table(kind)
         current = (each for each in table if counts(each.spec.name) and not table.is_outdated(each))
@@ -150,7 +155,7 @@ def _used_by(snapshot: Snapshot, team: TeamSpec, use: _Environment) -> Counter[s
     return used
 
 
-def _missing_limits(team: TeamSpec, service: Service, growth: Counter[str]) -> Iterator[Obstacle]:
+def _missing_limit_obstacles(team: TeamSpec, service: Service, growth: Counter[str]) -> Iterator[Obstacle]:
     for field, measure in MEASURES.items():
         if getattr(team.quota, field) and growth[unlimited(field)] > 0:
             yield Obstacle(
@@ -180,17 +185,17 @@ def _requested_limits(spec: ServiceSpec) -> dict[str, int]:
 
 
 def _exceeded_quotas(
-    snapshot: Snapshot, team: TeamSpec, use: _Environment, growth: Counter[str], unstored: Counter[str]
+    snapshot: Snapshot, team: TeamSpec, use: _QuotaCategory, growth: Counter[str], unstored: Counter[str]
 ) -> Iterator[Obstacle]:
     """Yields an obstacle for each quota that `growth` would exceed.
 
     `unstored` is the part of `growth` that the snapshot lacks."""
     quota = quota_of(snapshot.cluster, team)
     grown = [field for field in MEASURES if getattr(quota, field) and growth[field] > 0]
-    used = _used_by(snapshot, team, use) if grown else Counter[str]()
+    used = _usage_of_team(snapshot, team, use) if grown else Counter[str]()
     for field in grown:
         needed, allowed = used[field] + unstored[field], getattr(quota, field)
-        if use is _Environment.REHEARSAL:
+        if use is _QuotaCategory.REHEARSAL:
             needed = math.ceil(needed / REHEARSAL_ROOM)
         if needed > allowed:
             noun, flag, show = MEASURES[field]

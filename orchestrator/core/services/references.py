@@ -11,7 +11,7 @@ from orchestrator.core.services.routes import resolve_route_secrets
 from orchestrator.core.store import Snapshot, kinds
 
 
-def link_declared_volumes(snapshot: Snapshot, container: types.ContainerSpec) -> None:
+def _link_declared_volumes(snapshot: Snapshot, container: types.ContainerSpec) -> None:
     """Sets `Mount.declared` for each mount of a volume whose options the managers store. Raises InvalidArgument."""
     for mount in container.mounts:
         mount.ClearField("declared")
@@ -57,7 +57,7 @@ def with_object_ids(snapshot: Snapshot, spec: types.ServiceSpec) -> types.Servic
             raise InvalidArgument(f'task.networks: service "{spec.name}" names network "{network.spec.name}" twice')
         seen.add(network.id)
         attachment.network = network.id
-    link_declared_volumes(snapshot, stored.task.container)
+    _link_declared_volumes(snapshot, stored.task.container)
     bind_secrets(stored.task.container)  # a client may change `env` alone
     for variable in stored.task.container.secret_variables:
         if snapshot.table(kinds.SECRET).by_name(variable.name) is None:

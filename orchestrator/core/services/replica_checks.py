@@ -24,7 +24,7 @@ from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 def check_replica_volumes(before: Snapshot, after: Snapshot, names: Iterable[str]) -> None:
     """Raises FailedPrecondition if one of these services gets replicas that may be unable to share its volume."""
     services = filter(None, map(after.services.by_name, names))
-    if problems := [problem for service in services for problem in _problems(before, after, service)]:
+    if problems := [problem for service in services for problem in _shared_volume_errors(before, after, service)]:
         raise FailedPrecondition("\n".join(problems))
 
 
@@ -64,13 +64,13 @@ def snapshot_with_specs(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> Sna
     return snapshot.with_changes(changes)
 
 
-def _problems(before: Snapshot, after: Snapshot, new: Service) -> Iterator[str]:
+def _shared_volume_errors(before: Snapshot, after: Snapshot, new: Service) -> Iterator[str]:
     spec = new.spec
     if not may_share_volume(spec) or clone_owning(after, spec.name):
         return
-    names, old = _undecided_volumes(after, new), before.services.by_name(spec.name)
+    names, old = _volumes_needing_sharing_decision(after, new), before.services.by_name(spec.name)
     if names and old is not None and most_replicas(spec) <= most_replicas(old.spec):
-        names = sorted(set(names).difference(_undecided_volumes(before, old)))
+        names = sorted(set(names).difference(_volumes_needing_sharing_decision(before, old)))
     if not names:
         return
     count = f"{'up to ' if spec.autoscale.max_replicas else ''}{most_replicas(spec)} replicas"
@@ -89,7 +89,7 @@ def _problems(before: Snapshot, after: Snapshot, new: Service) -> Iterator[str]:
         )
 
 
-def _undecided_volumes(snapshot: Snapshot, service: Service) -> list[str]:
+def _volumes_needing_sharing_decision(snapshot: Snapshot, service: Service) -> list[str]:
     """The volumes for which the user must say whether the replicas share the files or get a volume each."""
     names = common_volumes(snapshot, service.spec)
     match sharing_of(snapshot, service) if names else None:

@@ -54,18 +54,20 @@ def roll_back_service(
         changed = copy_of(service)
         changed.ClearField("canary")
         return Admitted([Update(changed)])
-    if not number and _was_rolled_back_for_user(snapshot, service):
+    if not number and _is_further_rollback_needless(snapshot, service):
         return Admitted([], [f"service {service.spec.name} went back already; --to chooses an earlier revision"])
     is_rolling_back = service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_STARTED
     if not number and is_rolling_back and not is_automatic_rollback(service):
         return Admitted([], [f"service {service.spec.name} is rolling back already; --to chooses another revision"])
     if number:
-        return _return_to(snapshot, service, _find_revision_by_number(snapshot, service, number), now, ids=ids)
+        return _roll_back_to_revision(
+            snapshot, service, _find_revision_by_number(snapshot, service, number), now, ids=ids
+        )
     previous = snapshot.revisions.get(service.previous_revision_id) if toggles else earlier_revision(snapshot, service)
     if previous is None:
         raise FailedPrecondition(_why_no_previous_revision(snapshot, service))
     _check_not_one_way(snapshot, service, previous)
-    return _return_to(snapshot, service, previous, now, ids=ids)
+    return _roll_back_to_revision(snapshot, service, previous, now, ids=ids)
 
 
 def restore_previous_spec(
@@ -90,7 +92,7 @@ def restore_previous_spec(
     restored, problem = restored_whole_spec(snapshot, service, before)
     if restored == service.spec and is_automatic_rollback(service):
         return None
-    _check_possible(snapshot, service, restored, "its previous spec", problem)
+    _check_spec_can_be_restored(snapshot, service, restored, "its previous spec", problem)
     if has_same_tasks:
         update = update_service(snapshot, service, restored, service.meta.version, ids=ids, is_rollback=True)
     else:
@@ -113,12 +115,12 @@ def undo_own_failure(
     service = copy_of(service)
     forget_failures(service, user)
 
-    def staying(reason: str) -> Admitted:
+    def without_rollback(reason: str) -> Admitted:
         warning = f"{reason}, so nothing rolls back; to roll back anyway, repeat the command"
         return Admitted([Update(service)], [warning])
 
     if reason := _why_nothing_to_undo(snapshot, own, failed):
-        return staying(reason)
+        return without_rollback(reason)
     has_own_tasks = failed.served_revision_id != failed.revision_id
     served = snapshot.revisions.get(
         failed.served_revision_id if has_own_tasks else last_served_revision_id(snapshot, service)
@@ -129,9 +131,13 @@ def undo_own_failure(
     kept = settings_of(own.later) | settings_last_changed_by_others(snapshot, service, user)
     spec = with_settings(restored, service.spec, kept)
     if spec.task == service.spec.task:
-        return None if own.is_undone(snapshot) else staying(f"nothing is left of your last change of service {name}")
+        return (
+            None
+            if own.is_undone(snapshot)
+            else without_rollback(f"nothing is left of your last change of service {name}")
+        )
     _check_not_one_way(snapshot, service, served)
-    undone = _return_to(snapshot, service, served, now, ids=ids, kept=kept)
+    undone = _roll_back_to_revision(snapshot, service, served, now, ids=ids, kept=kept)
     notes = [f"service {name} keeps the changes of other commands"] if spec != restored else []
     return Admitted(undone.changes, [*undone.warnings, *notes])
 
@@ -149,7 +155,7 @@ def result_if_nothing_failed(snapshot: Snapshot, service: types_pb2.Service, use
 def _why_nothing_to_undo(snapshot: Snapshot, own: OwnChange, failed: types_pb2.Edit) -> str:
     """Says why a failed command has left nothing to undo. Empty if a rollback may have something to undo."""
     change = f"your last change of service {own.service.spec.name}"
-    if sentence := own.overtaken():
+    if sentence := own.describe_overriding_edit():
         return f"your last change was overtaken when {sentence}"
     if failed.revision_id == failed.served_revision_id == last_served_revision_id(snapshot, own.service):
         return f"{change} replaced no tasks"
@@ -166,7 +172,7 @@ def _check_not_one_way(snapshot: Snapshot, service: types_pb2.Service, previous:
         )
 
 
-def _return_to(
+def _roll_back_to_revision(
     snapshot: Snapshot,
     service: types_pb2.Service,
     target: types_pb2.ServiceRevision,
@@ -179,7 +185,7 @@ def _return_to(
     changed, revisions = undo(snapshot, service, restored, UndoReason(), now, ids=ids, kept=kept, target=target)
     changed.ClearField("canary")
     which = "its previous version" if target.id == service.previous_revision_id else f"revision {target.number}"
-    _check_possible(snapshot, service, changed.spec, which, problem)
+    _check_spec_can_be_restored(snapshot, service, changed.spec, which, problem)
     return _admit_rollback(snapshot, service, changed, revisions)
 
 
@@ -187,10 +193,14 @@ def _admit_rollback(
     snapshot: Snapshot, service: types_pb2.Service, changed: types_pb2.Service, revisions: Sequence[Change]
 ) -> Admitted:
     admitted = admit(snapshot, Proposal(service, changed, revisions, is_rollback=True))
-    return Admitted(admitted.changes, [*admitted.warnings, *_secret_warnings(snapshot, service.spec, changed.spec)])
+    return Admitted(
+        admitted.changes, [*admitted.warnings, *_undone_rotation_warnings(snapshot, service.spec, changed.spec)]
+    )
 
 
-def _secret_warnings(snapshot: Snapshot, now: types_pb2.ServiceSpec, restored: types_pb2.ServiceSpec) -> Iterator[str]:
+def _undone_rotation_warnings(
+    snapshot: Snapshot, now: types_pb2.ServiceSpec, restored: types_pb2.ServiceSpec
+) -> Iterator[str]:
     """Yields a warning for each secret whose rotation the rollback undoes."""
     secrets, current = snapshot.table(kinds.SECRET), secrets_of(*containers_of(now.task))
     rotated = {each.name for each in current}
@@ -203,7 +213,7 @@ def _secret_warnings(snapshot: Snapshot, now: types_pb2.ServiceSpec, restored: t
             )
 
 
-def _check_possible(
+def _check_spec_can_be_restored(
     snapshot: Snapshot, service: types_pb2.Service, restored: types_pb2.ServiceSpec, which: str, problem: str
 ) -> None:
     """Raises FailedPrecondition if `restored` uses a removed object, or if its routes cannot be restored.
@@ -238,7 +248,7 @@ def _why_no_previous_revision(snapshot: Snapshot, service: types_pb2.Service) ->
     return f'service "{name}" {reason}; choose a revision with --to (`swarmctl service history {name}` lists them)'
 
 
-def _was_rolled_back_for_user(snapshot: Snapshot, service: types_pb2.Service) -> bool:
+def _is_further_rollback_needless(snapshot: Snapshot, service: types_pb2.Service) -> bool:
     """Whether the service was rolled back already, by the swarm's default failure action or with its stack.
 
     `deploy || service rollback` then has nothing left to do. False if the service's own `failure_action: rollback` did

@@ -57,7 +57,7 @@ def restored_spec(
     latest = snapshot.revisions.get(service.revision_id) or ServiceRevision()
     _set_routes(restored, _restored_routes(snapshot, service, target.spec, latest.spec), ports)
     match_labels(restored.routes)
-    problem = _why_routes_cannot_return(snapshot, service, restored, takes_closed) if restored.routes else ""
+    problem = _why_routes_cannot_be_restored(snapshot, service, restored, takes_closed) if restored.routes else ""
     return (kept if problem else restored), problem
 
 
@@ -70,7 +70,7 @@ def restored_whole_spec(snapshot: Snapshot, service: Service, before: ServiceSpe
     routes = list(_restored_routes(snapshot, service, before, service.spec))
     _set_routes(restored, routes, before.image_ports or service.spec.image_ports)
     match_labels(restored.routes)
-    return restored, _why_routes_cannot_return(
+    return restored, _why_routes_cannot_be_restored(
         snapshot, service, restored, takes_closed=True
     ) if restored.routes else ""
 
@@ -87,7 +87,7 @@ def stack_rollback_order(snapshot: Snapshot, service: Service) -> UpdateOrder.Va
 
 def _restored_routes(snapshot: Snapshot, service: Service, old: ServiceSpec, new: ServiceSpec) -> Iterator[Route]:
     """The service's routes once its update from `old` to `new` is undone. Later changes stay, and no route loses a guard."""
-    before, updated, now = _by_prefix(old), _by_prefix(new), _by_prefix(service.spec)
+    before, updated, now = _routes_by_prefix(old), _routes_by_prefix(new), _routes_by_prefix(service.spec)
     others = {
         prefix_of(route)
         for each in services_with_routes(snapshot)
@@ -95,12 +95,12 @@ def _restored_routes(snapshot: Snapshot, service: Service, old: ServiceSpec, new
         for route in each.spec.routes
     }
     before = {prefix: route for prefix, route in before.items() if not (is_closed(route) and prefix in others)}
-    last = _last_routes(snapshot, service)
+    last = _newest_route_by_prefix(snapshot, service)
     table = table_with(service.spec, services_with_routes(snapshot))
     earlier_ports = _earlier_ports(before, updated)
     for prefix in {**now, **before}:
         current, route = now.get(prefix), before.get(prefix)
-        if _changed_since(updated.get(prefix), current):
+        if _was_route_changed_after_update(updated.get(prefix), current):
             route = current
         elif route is not None and not route.redirect:
             if current is None or current.redirect:
@@ -113,11 +113,11 @@ def _restored_routes(snapshot: Snapshot, service: Service, old: ServiceSpec, new
             yield route
 
 
-def _by_prefix(spec: ServiceSpec) -> dict[Prefix, Route]:
+def _routes_by_prefix(spec: ServiceSpec) -> dict[Prefix, Route]:
     return {prefix_of(route): route for route in spec.routes}
 
 
-def _last_routes(snapshot: Snapshot, service: Service) -> dict[Prefix, Route]:
+def _newest_route_by_prefix(snapshot: Snapshot, service: Service) -> dict[Prefix, Route]:
     """For each prefix, its route in the newest revision that has one."""
     revisions = sorted(snapshot.revisions.of_service(service.id), key=lambda revision: revision.number)
     return {prefix_of(route): route for revision in revisions for route in revision.spec.routes}
@@ -143,7 +143,7 @@ def _with_current_guards(snapshot: Snapshot, route: Route, serving: Route) -> Ro
     return route
 
 
-def _changed_since(updated: Route | None, current: Route | None) -> bool:
+def _was_route_changed_after_update(updated: Route | None, current: Route | None) -> bool:
     """Whether users changed a route after the update.
 
     A new `basic-auth`, `allow` or `login` is ignored, because a rollback always keeps those."""
@@ -159,7 +159,7 @@ def _set_routes(spec: ServiceSpec, routes: Iterable[Route], ports: Iterable[int]
     spec.image_ports[:] = ports if needs_default_port(spec) else ()
 
 
-def _why_routes_cannot_return(snapshot: Snapshot, service: Service, spec: ServiceSpec, takes_closed: bool) -> str:
+def _why_routes_cannot_be_restored(snapshot: Snapshot, service: Service, spec: ServiceSpec, takes_closed: bool) -> str:
     try:
         Routes().check(spec)
     except InvalidArgument as error:

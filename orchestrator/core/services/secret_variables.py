@@ -12,10 +12,10 @@ def check_new_variables(snapshot: Snapshot, spec: ServiceSpec, before: ServiceSp
     """Raises InvalidArgument if a secret is no valid value for its variable.
 
     Only the variables that `before` lacks, or has from another version of their secret, are checked."""
-    known = _variables(before)
-    for variable in _variables(spec):
+    known = _secret_variables_of(before)
+    for variable in _secret_variables_of(spec):
         if variable not in known:
-            _check(spec, variable, snapshot.table(kinds.SECRET)[variable.id].spec)
+            _check_variable_value(spec, variable, snapshot.table(kinds.SECRET)[variable.id].spec)
 
 
 def check_new_content(snapshot: Snapshot, secret: FileSpec) -> None:
@@ -23,16 +23,16 @@ def check_new_content(snapshot: Snapshot, secret: FileSpec) -> None:
     for service in snapshot.services:
         if service.removing or service.spec.task.HasField("one_off"):
             continue
-        for variable in _variables(service.spec):
+        for variable in _secret_variables_of(service.spec):
             if variable.name == secret.name:
-                _check(service.spec, variable, secret)
+                _check_variable_value(service.spec, variable, secret)
 
 
-def _variables(spec: ServiceSpec) -> list[FileReference]:
+def _secret_variables_of(spec: ServiceSpec) -> list[FileReference]:
     return [variable for container in containers_of(spec.task) for variable in container.secret_variables]
 
 
-def _check(spec: ServiceSpec, variable: FileReference, secret: FileSpec) -> None:
+def _check_variable_value(spec: ServiceSpec, variable: FileReference, secret: FileSpec) -> None:
     if not secret.template_driver:  # only the node knows what a template becomes
         with in_field(f'service "{spec.name}"'):
             variable_value(variable, secret.data)

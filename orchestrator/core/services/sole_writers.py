@@ -34,18 +34,20 @@ def is_sole_writer(snapshot: Snapshot, service: Service) -> bool:
     """Whether only one task of the service or its sidecars may write to its shared storage, such as a database on NFS.
 
     False if a local volume keeps the tasks on their node anyway."""
-    pod = _pod_of(snapshot, service)
+    pod = _main_service_and_sidecars(snapshot, service)
     main = pod[0].spec
     if mode_name(main).startswith("global") or main.task.HasField("one_off"):
         return False
-    if not any(_writes_alone(snapshot, each, most_replicas(main)) for each in pod):
+    if not any(_must_be_only_writer(snapshot, each, most_replicas(main)) for each in pod):
         return False
     return not any(name for each in pod for name in local_volumes(snapshot, each.spec.task, with_fresh=False))
 
 
 def never_overlaps_tasks(snapshot: Snapshot, service: Service) -> bool:
     """Whether an old task always stops before its successor starts."""
-    if is_singleton(service.spec) or any(always_stops_first(snapshot, each) for each in _pod_of(snapshot, service)):
+    if is_singleton(service.spec) or any(
+        always_stops_first(snapshot, each) for each in _main_service_and_sidecars(snapshot, service)
+    ):
         return True
     return is_sole_writer(snapshot, service) and (
         _has_several_allowed_nodes(snapshot, service) or _may_run_on_excluded_node(snapshot, service)
@@ -62,7 +64,7 @@ def needs_lease(snapshot: Snapshot, service: Service) -> bool:
     may_fail_over = (
         managers >= MIN_MANAGERS and is_sole_writer(snapshot, service) and _has_several_allowed_nodes(snapshot, service)
     )
-    return may_fail_over and not _is_bound_by_directory(snapshot, service)
+    return may_fail_over and not _is_pinned_by_host_directory(snapshot, service)
 
 
 def order_warnings(snapshot: Snapshot, old: Service, new: Service) -> Iterator[str]:
@@ -103,34 +105,38 @@ def _shared_volume_of_single_replica(snapshot: Snapshot, service: Service) -> st
     return min((each.source for each in shared_volumes(snapshot, spec.task)), default="") if is_single else ""
 
 
-def _pod_of(snapshot: Snapshot, service: Service) -> Sequence[Service]:
+def _main_service_and_sidecars(snapshot: Snapshot, service: Service) -> Sequence[Service]:
     """The service and those whose tasks run as one unit with it, the main service first."""
     pod = pod_of(snapshot, service.id)
     return (service,) if pod is None else (pod.main, *pod.sidecars)
 
 
 def _has_several_allowed_nodes(snapshot: Snapshot, service: Service) -> bool:
-    main = _pod_of(snapshot, service)[0]
+    main = _main_service_and_sidecars(snapshot, service)[0]
     return has_choice_of_nodes(snapshot, main.id, main.spec.task)
 
 
 def _may_run_on_excluded_node(snapshot: Snapshot, service: Service) -> bool:
     """Whether a task may still run on a node that the constraints exclude."""
-    main = _pod_of(snapshot, service)[0]
+    main = _main_service_and_sidecars(snapshot, service)[0]
     used = {
         task.node_id for task in snapshot.tasks.of_service(main.id) if task.node_id and not is_confirmed_stopped(task)
     }
     return not used <= {node.id for node in allowed_nodes(snapshot, main.id, main.spec.task)}
 
 
-def _writes_alone(snapshot: Snapshot, service: Service, replicas: int) -> bool:
+def _must_be_only_writer(snapshot: Snapshot, service: Service, replicas: int) -> bool:
     volumes = list(shared_volumes(snapshot, service.spec.task))
     if any(is_single_writer(each.volume.spec, volume_named(snapshot, each.source).spec) for each in volumes):
         return True
-    return replicas <= 1 and bool(volumes or _may_write_to_server(snapshot, service)) and is_database(snapshot, service)
+    return (
+        replicas <= 1
+        and bool(volumes or _may_write_to_file_server(snapshot, service))
+        and is_database(snapshot, service)
+    )
 
 
-def _may_write_to_server(snapshot: Snapshot, service: Service) -> bool:
+def _may_write_to_file_server(snapshot: Snapshot, service: Service) -> bool:
     """Whether a database may write data to a host directory on a file server.
 
     Only a node knows whether a directory is on a file server. Until a task has run, any may be."""
@@ -140,8 +146,8 @@ def _may_write_to_server(snapshot: Snapshot, service: Service) -> bool:
     return _has_network_directory(snapshot, service) or not any(map(has_run, snapshot.tasks.of_service(service.id)))
 
 
-def _is_bound_by_directory(snapshot: Snapshot, service: Service) -> bool:
-    main = _pod_of(snapshot, service)[0]
+def _is_pinned_by_host_directory(snapshot: Snapshot, service: Service) -> bool:
+    main = _main_service_and_sidecars(snapshot, service)[0]
     return most_replicas(main.spec) <= 1 and any(
         each.data.node_id for each in directories_of(snapshot, placeholder_task(main, 1))
     )

@@ -33,7 +33,7 @@ class UndoReason(NamedTuple):
     reason: str = ""
 
 
-class Undone(NamedTuple):
+class UndoResult(NamedTuple):
     """The service after a change was undone, and the new revisions that must be stored with it."""
 
     service: Service
@@ -50,7 +50,7 @@ def undo(
     ids: IdSource,
     kept: Collection[str] = (),
     target: ServiceRevision | None = None,
-) -> Undone:
+) -> UndoResult:
     """Returns the service to the spec `before`, except for the `kept` settings.
 
     `target` is the revision that `before` comes from, if the caller has chosen one. After a failure, that is the last
@@ -72,7 +72,7 @@ def undo(
     back = _revision_with_same_tasks(snapshot, service, safe, target) or new_revision(safe)
     changed.spec.CopyFrom(spec)
     changed.served_revisions[:] = served_revisions_with(snapshot, service, served.id if served else "")
-    changed.rolled_back_revisions[:] = _rolled_back_numbers(snapshot, changed, back)
+    changed.rolled_back_revisions[:] = _revision_numbers_to_skip(snapshot, changed, back)
     if spec.task != safe.task:
         changed.revision_id, changed.previous_revision_id = new_revision(spec).id, back.id
         cause = types.UPDATE_CAUSE_UNSPECIFIED if is_requested else why.cause
@@ -84,7 +84,7 @@ def undo(
         set_status(changed, types.UPDATE_STATE_ROLLBACK_STARTED, now, cause=why.cause, reason=why.reason)
     if served is not None and served.id == back.id:
         changed.waiting = False  # it has served, so a dependency that failed since must not hold it back
-    return Undone(changed, created)
+    return UndoResult(changed, created)
 
 
 def earlier_revision(snapshot: Snapshot, service: Service) -> ServiceRevision | None:
@@ -100,7 +100,7 @@ def earlier_revision(snapshot: Snapshot, service: Service) -> ServiceRevision | 
         previous.number < current.number and previous.number not in skipped
     ):
         return previous
-    return _newest(
+    return _newest_revision(
         each
         for each in snapshot.revisions.of_service(service.id)
         if each.number < current.number and each.number in service.served_revisions and each.number not in skipped
@@ -114,20 +114,20 @@ def _revision_with_same_tasks(
     """A stored revision with the same task spec, or None. Reusing it lets its tasks stay if they still run."""
     if target is not None and target.spec.task == spec.task:
         return target
-    return _newest(each for each in snapshot.revisions.of_service(service.id) if each.spec.task == spec.task)
+    return _newest_revision(each for each in snapshot.revisions.of_service(service.id) if each.spec.task == spec.task)
 
 
-def _rolled_back_numbers(snapshot: Snapshot, service: Service, back: ServiceRevision) -> list[int]:
+def _revision_numbers_to_skip(snapshot: Snapshot, service: Service, back: ServiceRevision) -> list[int]:
     """The numbers of the revisions that further rollbacks must skip, once the service returns to the revision `back`.
 
     These are the successful revisions after `back`, and those in `Service.rolled_back_revisions` already. If `back` is
     a new revision, the stored one that differs from it only by a restart takes its place."""
     alike = (each for each in snapshot.revisions.of_service(service.id) if not changed_in_tasks(each.spec, back.spec))
-    origin = snapshot.revisions.get(back.id) or _newest(alike)
+    origin = snapshot.revisions.get(back.id) or _newest_revision(alike)
     first = origin.number + 1 if origin else snapshot.revisions[service.revision_id].number
     known = set(service.rolled_back_revisions) - {back.number}
     return [number for number in service.served_revisions if number >= first or number in known]
 
 
-def _newest(revisions: Iterable[ServiceRevision]) -> ServiceRevision | None:
+def _newest_revision(revisions: Iterable[ServiceRevision]) -> ServiceRevision | None:
     return max(revisions, key=lambda revision: revision.number, default=None)

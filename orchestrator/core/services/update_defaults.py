@@ -83,7 +83,7 @@ def default_order(snapshot: Snapshot, service: types.Service) -> types.UpdateOrd
         return types.UPDATE_ORDER_UNSPECIFIED
     if spec.update.order:
         return spec.update.order  # the user knows whether two tasks may run at once, also in a rollback
-    if not why_tasks_cannot_overlap(snapshot, service) and serves_requests(snapshot, service):
+    if not why_tasks_cannot_overlap(snapshot, service) and _serves_requests(snapshot, service):
         return types.UPDATE_ORDER_START_FIRST
     return types.UPDATE_ORDER_UNSPECIFIED if _has_no_stack_or_route(spec) else types.UPDATE_ORDER_STOP_FIRST
 
@@ -131,10 +131,10 @@ def has_sidecar_outside_pod(snapshot: Snapshot, service: types.Service) -> bool:
 def must_stop_first(sidecar: types.Service) -> bool:
     """Whether this sidecar forces its main service to stop the old task first, whatever that service's update order is."""
     is_allowed = sidecar.spec.update.order == types.UPDATE_ORDER_START_FIRST
-    return is_singleton(sidecar.spec) or (not is_allowed and any(_exclusive_uses(sidecar.spec.task)))
+    return is_singleton(sidecar.spec) or (not is_allowed and any(_describe_exclusive_resources(sidecar.spec.task)))
 
 
-def _exclusive_uses(task: types.TaskSpec) -> Iterator[str]:
+def _describe_exclusive_resources(task: types.TaskSpec) -> Iterator[str]:
     """Yields a phrase for each thing that two such tasks could not safely use at once, as in `uses a device`."""
     for mount in shared_mounts(task.container.mounts):
         yield f"writes to {'volume ' if mount.type == types.MOUNT_TYPE_VOLUME else ''}{mount.source}"
@@ -147,22 +147,24 @@ def _exclusive_uses(task: types.TaskSpec) -> Iterator[str]:
 
 def why_tasks_cannot_overlap(snapshot: Snapshot, service: types.Service) -> str:
     """Why an old and a new task should not run together. Empty if they may."""
-    return next(_conflicts(snapshot, service), "")
+    return next(_reasons_against_overlap(snapshot, service), "")
 
 
-def _conflicts(snapshot: Snapshot, service: types.Service) -> Iterator[str]:
+def _reasons_against_overlap(snapshot: Snapshot, service: types.Service) -> Iterator[str]:
     spec = service.spec
     if is_singleton(spec):
         yield "it is a singleton"
     old = snapshot.revisions.get((serving_task(snapshot, service) or types.Task()).revision_id)
     for task in (spec.task, *([old.spec.task] if old else [])):
-        yield from (f"it {use}" for use in _exclusive_uses(task))
+        yield from (f"it {use}" for use in _describe_exclusive_resources(task))
         if any(each.network in PREDEFINED_NETWORKS for each in task.networks):
             yield "it has no network of its own"
     for sidecar in sidecars_of(snapshot, service.id):
         if is_singleton(sidecar.spec):
             yield f"its sidecar {sidecar.spec.name} is a singleton"
-        yield from (f"its sidecar {sidecar.spec.name} {use}" for use in _exclusive_uses(sidecar.spec.task))
+        yield from (
+            f"its sidecar {sidecar.spec.name} {use}" for use in _describe_exclusive_resources(sidecar.spec.task)
+        )
     if has_sidecar_outside_pod(snapshot, service):
         yield "another service uses its network"
     if not all(map(is_ingress, spec.ports)):
@@ -173,7 +175,7 @@ def _conflicts(snapshot: Snapshot, service: types.Service) -> Iterator[str]:
         yield "it is a database"
 
 
-def serves_requests(snapshot: Snapshot, service: types.Service) -> bool:
+def _serves_requests(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether the service has routes, published ports other than for metrics, or clients in its stack.
 
     An open port alone does not show this: a worker may have one for its health check."""

@@ -34,7 +34,7 @@ class DataSettings:
         self._role = role_of(snapshot, service) if may_keep_data(snapshot, service) else None
         self._has_data = self._role is not None and has_data(snapshot, service)
 
-    def applied_to(self, new: types.Task) -> types.Task:
+    def add_settings_to(self, new: types.Task) -> types.Task:
         """Gives a new task its host name, its start timeout, and orders for a volume snapshot. Changes and returns `new`."""
         snapshot, service, role = self._snapshot, self._service, self._role
         if role is None:
@@ -46,7 +46,7 @@ class DataSettings:
         if service.keeps_hostnames and written_volumes(spec) and not partner_of(spec.task):
             key = spec.name.removeprefix(f"{spec.labels.get(STACK_LABEL, '')}_")  # so a clone has the same
             new.hostname = f"{re.sub('[^a-z0-9]', '-', key.lower())[:40]}-slot{new.slot or new.node_id[:8]}"
-        slot = _history(service, new, snapshot.tasks.in_slot(service.id, slot_key(new)))
+        slot = _tasks_showing_data_state(service, new, snapshot.tasks.in_slot(service.id, slot_key(new)))
         ready = next((task for task in reversed(slot) if databases.was_ready(task, _spec_of(snapshot, task))), None)
         if self._has_data and role.is_database and not role.is_recorded:
             new.expected.has_no_timeout = True
@@ -54,18 +54,20 @@ class DataSettings:
             new.expected.least_timeout = 2 * ready.status.start_seconds
         earlier = _spec_of(snapshot, ready) if ready else databases.spec_before_rename(snapshot, spec)
         if earlier and databases.is_other_version(earlier, spec):
-            self._protect(new, role, ready, slot[slot.index(ready) + 1 :] if ready else slot)
+            self._protect_data_from_new_version(new, role, ready, slot[slot.index(ready) + 1 :] if ready else slot)
         return new
 
-    def _protect(self, new: types.Task, role: Role, ready: types.Task | None, attempts: Sequence[types.Task]) -> None:
+    def _protect_data_from_new_version(
+        self, new: types.Task, role: Role, ready: types.Task | None, attempts: Sequence[types.Task]
+    ) -> None:
         """Gives the first task of a new version a volume snapshot, and the ports that it must open to be ready.
 
         `ready` is the slot's last task that became ready, and `attempts` are the tasks since."""
         snapshot, service = self._snapshot, self._service
-        may_restore = role.is_database or (role.is_undeclared and not _shares_volume(snapshot, service))
+        may_restore = role.is_database or (role.is_undeclared and not _has_other_volume_writers(snapshot, service))
         if self._has_data and may_restore:
-            new.upgrade.CopyFrom(_upgrade(snapshot, service, new, attempts))
-        elif self._has_data and _gets_release_snapshot(snapshot, service, new, attempts):
+            new.upgrade.CopyFrom(_plan_data_upgrade(snapshot, service, new, attempts))
+        elif self._has_data and _gets_volume_snapshot_of_release(snapshot, service, new, attempts):
             # A volume snapshot is named after its time. No database's snapshot has this one.
             new.snapshot_at.seconds = _released_at(snapshot, service, new) - 1
         if role.is_application:
@@ -77,7 +79,7 @@ class DataSettings:
             new.expected.has_deadline = True
 
 
-def _history(service: types.Service, new: types.Task, slot: Sequence[types.Task]) -> list[types.Task]:
+def _tasks_showing_data_state(service: types.Service, new: types.Task, slot: Sequence[types.Task]) -> list[types.Task]:
     """The slot's tasks that show the state of its data.
 
     A task that ended while an older one kept running is left out, unless `new` is a retry of that task."""
@@ -88,7 +90,7 @@ def _history(service: types.Service, new: types.Task, slot: Sequence[types.Task]
     return [task for task in slot if task.id in retried or not databases.was_outlived_by_older_task(task, slot)]
 
 
-def _shares_volume(snapshot: Snapshot, service: types.Service) -> bool:
+def _has_other_volume_writers(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether other tasks write to one of the service's named volumes.
 
     A volume snapshot could then never be restored."""
@@ -103,7 +105,7 @@ def _spec_of(snapshot: Snapshot, task: types.Task) -> types.ServiceSpec:
     return (snapshot.revisions.get(task.revision_id) or types.ServiceRevision()).spec
 
 
-def _upgrade(
+def _plan_data_upgrade(
     snapshot: Snapshot, service: types.Service, new: types.Task, attempts: Sequence[types.Task]
 ) -> types.DataUpgrade:
     """Decides whether a new task takes a volume snapshot before it starts, and whether a failure restores that snapshot.
@@ -114,7 +116,7 @@ def _upgrade(
         if is_repeated or databases.may_have_written(task):
             at = task.upgrade.snapshot_at if task.upgrade.HasField("snapshot_at") else None
             return types.DataUpgrade(snapshot_at=at, takes_snapshot=task.upgrade.takes_snapshot and not is_ended(task))
-    if _declines_snapshots(service.spec) or clone_owning(snapshot, service.spec.name):
+    if _has_volume_snapshots_off(service.spec) or clone_owning(snapshot, service.spec.name):
         return types.DataUpgrade()
     is_over = is_paused(service) or service.update_status.state == types.UPDATE_STATE_COMPLETED
     rolls_back = failure_action(snapshot, service.spec) == types.FAILURE_ACTION_ROLLBACK and not is_over
@@ -124,7 +126,7 @@ def _upgrade(
     return upgrade
 
 
-def _gets_release_snapshot(
+def _gets_volume_snapshot_of_release(
     snapshot: Snapshot, service: types.Service, new: types.Task, attempts: Sequence[types.Task]
 ) -> bool:
     """Whether the service's volumes get the volume snapshot that is taken once for all tasks of the release.
@@ -132,7 +134,9 @@ def _gets_release_snapshot(
     Rollbacks and retries take none, because it would displace the good one."""
     is_retry = any(task.revision_id == new.revision_id and databases.may_have_written(task) for task in attempts)
     is_return = is_rollback(service) and new.revision_id == service.revision_id
-    return not (is_retry or is_return or _declines_snapshots(service.spec) or clone_owning(snapshot, service.spec.name))
+    return not (
+        is_retry or is_return or _has_volume_snapshots_off(service.spec) or clone_owning(snapshot, service.spec.name)
+    )
 
 
 def _released_at(snapshot: Snapshot, service: types.Service, new: types.Task) -> int:
@@ -145,7 +149,7 @@ def _released_at(snapshot: Snapshot, service: types.Service, new: types.Task) ->
     return (snapshot.revisions.get(new.revision_id) or service).meta.created_at.seconds
 
 
-def _declines_snapshots(spec: types.ServiceSpec) -> bool:
+def _has_volume_snapshots_off(spec: types.ServiceSpec) -> bool:
     return label_of(spec, SNAPSHOT_LABEL) is False
 
 
@@ -153,14 +157,14 @@ def snapshot_warnings(snapshot: Snapshot, old: types.Service, spec: types.Servic
     """Warns if a service gets a new version, and some of its data gets no volume snapshot before that."""
     if not (databases.may_be_database(spec) and databases.is_other_version(old.spec, spec)):
         return
-    if _declines_snapshots(spec) and not databases.may_convert_data(snapshot, old):
+    if _has_volume_snapshots_off(spec) and not databases.may_convert_data(snapshot, old):
         return
     elsewhere = sorted(written_paths(spec)) if has_data(snapshot, old) else []
     for mount in volume_mounts(spec.task):
         declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or types.Volume()
         if not mount.read_only and not is_directory(mount.volume.spec, declared.spec):
             elsewhere.append(mount.source)
-    if _declines_snapshots(spec):
+    if _has_volume_snapshots_off(spec):
         yield f"{spec.name} gets a new version without a snapshot of its data, because it has the label {SNAPSHOT_LABEL}=false"
     elif elsewhere:
         yield f"{spec.name} gets a new version without a snapshot of {some_of(elsewhere)}; only local volumes get one"

@@ -54,7 +54,7 @@ def failed_task(service: types.Service, slot: Sequence[types.Task], now: float) 
         if has_no_start_timeout(task) and task.status.state == types.TASK_STATE_STARTING and task.status.error:
             return task  # it is overdue, but its node does not stop a database
         is_early = exited_by_itself(task) and running_seconds(task) <= monitor
-        counts = (is_early and not _is_meant_to_end(service, task, slot)) or _has_crashed_in_update(service, task)
+        counts = (is_early and not _was_meant_to_exit(service, task, slot)) or _has_crashed_in_update(service, task)
         if counts and not is_retried(service, task, slot):
             return task
     return None
@@ -84,7 +84,7 @@ def crash_after_update(snapshot: Snapshot, service: types.Service, before: types
     return update_failure(service, list(crashed.values()), sum(any(map(is_wanted, slot)) for slot in slots))
 
 
-def _is_meant_to_end(service: types.Service, task: types.Task, slot: Sequence[types.Task]) -> bool:
+def _was_meant_to_exit(service: types.Service, task: types.Task, slot: Sequence[types.Task]) -> bool:
     always = (types.RESTART_CONDITION_UNSPECIFIED, types.RESTART_CONDITION_ANY)
     may_end = service.spec.task.restart.condition not in always and not is_server(service, slot)
     return may_end and task.status.state == types.TASK_STATE_COMPLETE
@@ -118,7 +118,7 @@ def update_failure(service: types.Service, failed: Sequence[types.Task], slots: 
     why = task.verdict.failure or task.status.error or (task.status.message if is_unready(task) else "")
     why = why or f"it ended with exit code {task.status.container.exit_code}"
     count = f"{len(failed)} failed, first " if len(failed) > 1 else ""
-    return f"{count}{_name(task)}: {why}"
+    return f"{count}{_task_name_of(task)}: {why}"
 
 
 def start_failure(
@@ -130,7 +130,7 @@ def start_failure(
     the `pending` tasks show no failure."""
     for task in pending:
         if task.status.state == types.TASK_STATE_STARTING and task.status.error:
-            return f"task {_name(task)} is {task.status.error}"
+            return f"task {_task_name_of(task)} is {task.status.error}"
     failed = [
         task
         for task in pending
@@ -150,7 +150,7 @@ def start_failure(
     reason = first.status.error or f"exit code {first.status.container.exit_code}"
     what = f"{verb} ({reason})" if is_ended(first) else "was lost with its node, where it may still run,"
     more = f" (and {others} {'task' if others == 1 else 'tasks'} more)" if others else ""
-    return f"task {_name(first)} {what} {rest}{more}"
+    return f"task {_task_name_of(first)} {what} {rest}{more}"
 
 
 def _why_not_restarted(task: types.Task, policy: types.RestartPolicy) -> str:
@@ -168,11 +168,11 @@ def is_stuck_in_paused_update(snapshot: Snapshot, service: types.Service) -> boo
     Restarts can complete a paused update, and the result is then False."""
     tasks = filter(is_wanted, snapshot.tasks.of_service(service.id))
     return is_paused(service) and not all(
-        task.revision_id == service.revision_id and _works(service, task) for task in tasks
+        task.revision_id == service.revision_id and _is_task_working(service, task) for task in tasks
     )
 
 
-def _works(service: types.Service, task: types.Task) -> bool:
+def _is_task_working(service: types.Service, task: types.Task) -> bool:
     return is_serving(task) and not task.verdict.failure and not has_closed_port(service, task)
 
 
@@ -181,7 +181,7 @@ def has_crashed(task: types.Task) -> bool:
     return task.status.state == types.TASK_STATE_FAILED and cause_of(task.status) not in _TRANSIENT_CAUSES
 
 
-def _name(task: types.Task) -> str:
+def _task_name_of(task: types.Task) -> str:
     return task_name(task.service_name, task.slot, task.node_id)
 
 
@@ -190,7 +190,7 @@ def _name(task: types.Task) -> str:
 
 def last_served_revision_id(snapshot: Snapshot, service: types.Service) -> str:
     """The id of the current revision if it has run successfully, else of the previous one. Empty if there is none."""
-    return service.revision_id if _has_served(snapshot, service) else service.previous_revision_id
+    return service.revision_id if _is_valid_rollback_target(snapshot, service) else service.previous_revision_id
 
 
 def served_revisions_with(snapshot: Snapshot, service: types.Service, revision_id: str) -> Sequence[int]:
@@ -229,7 +229,7 @@ def crashing_release(snapshot: Snapshot, service: types.Service) -> Release | No
     return None
 
 
-def _has_served(snapshot: Snapshot, service: types.Service) -> bool:
+def _is_valid_rollback_target(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether a later rollback should return to the current revision, and not to the one before it.
 
     It should if the revision has run successfully, or if it may have converted the service's data."""
@@ -239,7 +239,7 @@ def _has_served(snapshot: Snapshot, service: types.Service) -> bool:
         and not _has_only_added_files(snapshot, service)
     ):
         return True  # so that no earlier version gets its data by accident
-    return crashing_release(snapshot, service) is None and _has_taken_over(snapshot, service)
+    return crashing_release(snapshot, service) is None and _has_current_revision_succeeded(snapshot, service)
 
 
 def _has_only_added_files(snapshot: Snapshot, service: types.Service) -> bool:
@@ -248,7 +248,7 @@ def _has_only_added_files(snapshot: Snapshot, service: types.Service) -> bool:
     return all(task.status.has_only_added for task in own if may_have_written(task))
 
 
-def _has_taken_over(snapshot: Snapshot, service: types.Service) -> bool:
+def _has_current_revision_succeeded(snapshot: Snapshot, service: types.Service) -> bool:
     status, tasks = service.update_status, list(snapshot.tasks.of_service(service.id))
     if status.state in (types.UPDATE_STATE_ROLLBACK_STARTED, types.UPDATE_STATE_ROLLBACK_COMPLETED):
         return True
@@ -262,7 +262,7 @@ def _has_taken_over(snapshot: Snapshot, service: types.Service) -> bool:
         # If only ports changed, the revision had tasks before the update.
         began = seconds_of(status.started_at)
         own = [task for task in own if seconds_of(task.meta.created_at) < began and not task.HasField("verdict")]
-    if any(_has_worked(service, task) for task in own):
+    if any(_has_task_run_successfully(service, task) for task in own):
         return True
     if tasks and service.previous_revision_id:
         return False
@@ -270,7 +270,7 @@ def _has_taken_over(snapshot: Snapshot, service: types.Service) -> bool:
     return not service.waiting and not any(map(exited_by_itself, own))
 
 
-def _has_worked(service: types.Service, task: types.Task) -> bool:
+def _has_task_run_successfully(service: types.Service, task: types.Task) -> bool:
     if is_job(service.spec):
         return task.status.state == types.TASK_STATE_COMPLETE
     if exited_by_itself(task):

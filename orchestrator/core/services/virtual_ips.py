@@ -19,7 +19,9 @@ def check_virtual_ips(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
         subject = address_subject(spec, wanted.virtual_ip)
         network = snapshot.networks.get(wanted.network) or types.Network()
         check_fixed_address(spec, wanted.virtual_ip, network.spec)
-        holders = [service for service in snapshot.services if _claims(service, network.id, wanted.virtual_ip)]
+        holders = [
+            service for service in snapshot.services if _has_or_requests_address(service, network.id, wanted.virtual_ip)
+        ]
         for other in holders:
             if other.spec.name != spec.name and not other.removing:
                 raise AlreadyExists(f'{subject}: service "{other.spec.name}" has it; choose another one')
@@ -28,7 +30,7 @@ def check_virtual_ips(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
             raise InvalidArgument(f"{subject}: choose a free address of {network.spec.subnet}")
 
 
-def _claims(service: types.Service, network_id: str, address: str) -> bool:
+def _has_or_requests_address(service: types.Service, network_id: str, address: str) -> bool:
     asked = ((each.network, each.virtual_ip) for each in service.spec.task.networks)
     held = ((each.network_id, each.address) for each in service.virtual_ips)
     return (network_id, address) in {*asked, *held}

@@ -19,7 +19,7 @@ def watched_until(snapshot: Snapshot, service: types.Service, now: float) -> flo
     """The wall-clock time until which an update waits to see whether its first new task crashes, or None."""
     # A new task reports its ports a moment after its start, so those of the old version count too.
     revision_ids = (service.revision_id, service.previous_revision_id)
-    if not _may_be_watched(service) or any(map(snapshot.tasks.any_listening, revision_ids)):
+    if not _may_need_longer_monitoring(service) or any(map(snapshot.tasks.any_listening, revision_ids)):
         return None
     began, ends = seconds_of(service.update_status.started_at), []
     for task in snapshot.tasks.of_revision(service.revision_id):
@@ -34,7 +34,7 @@ def watched_until(snapshot: Snapshot, service: types.Service, now: float) -> flo
     return min(ends, default=None)
 
 
-def _may_be_watched(service: types.Service) -> bool:
+def _may_need_longer_monitoring(service: types.Service) -> bool:
     spec = service.spec
     is_chosen = spec.update.HasField("monitor") or spec.update.failure_action == types.FAILURE_ACTION_CONTINUE
     is_updating = service.update_status.state == types.UPDATE_STATE_UPDATING

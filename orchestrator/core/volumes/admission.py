@@ -44,12 +44,12 @@ def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> W
         volume = snapshot.volumes.in_slot(name, task.service_name, task.slot) or volume_named(snapshot, name)
         if has_primary(volume) or not (is_new or known.get(name, "") not in ("", node.id)):
             continue  # thousands of nodes may have a volume of this name, so do not list them
-        if node_id := _node_with_contents(snapshot, task, source, node, known.get(name), is_new=is_new):
+        if node_id := _other_node_with_slot_files(snapshot, task, source, node, known.get(name), is_new=is_new):
             return status_for_split_data(snapshot, name, snapshot.nodes[node_id], node)
     return None
 
 
-def _node_with_contents(
+def _other_node_with_slot_files(
     snapshot: Snapshot, task: Task, source: str, node: Node, known_id: str | None, *, is_new: bool
 ) -> str:
     """The id of another node that has the slot's files of the volume `source`. Empty if the task may start on `node`.

@@ -135,15 +135,19 @@ def mark_interchangeable(snapshot: Snapshot, service: Service, wanted: Sequence[
     """Updates `Task.is_interchangeable` of the `wanted` tasks after the service was scaled.
 
     The tasks that scaling down is about to stop stay interchangeable, so their slots keep no anonymous volumes."""
-    is_so = are_interchangeable(snapshot, service)
+    is_interchangeable = are_interchangeable(snapshot, service)
     main = main_of(snapshot, service.id) or service
     if main.spec.mode.HasField("replicated") and most_replicas(main.spec) <= 1:
         wanted = [task for task in snapshot.tasks.of_service(service.id) if is_wanted(task)]
         if len({task.slot for task in wanted if not task.canary}) > most_replicas(main.spec):
             return []
-    changed = [copy_of(task) for task in wanted if task.status.anonymous_volumes and task.is_interchangeable != is_so]
+    changed = [
+        copy_of(task)
+        for task in wanted
+        if task.status.anonymous_volumes and task.is_interchangeable != is_interchangeable
+    ]
     for task in changed:
-        task.is_interchangeable = is_so
+        task.is_interchangeable = is_interchangeable
     return list(map(Update, changed))
 
 
@@ -158,18 +162,18 @@ def mark_abandoned_successors(tasks: Sequence[Task]) -> Iterator[Change]:
                 yield Update(marked)
 
 
-def inherited_by_slot(snapshot: Snapshot, service: Service, key: SlotKey) -> list[InheritedVolume]:
+def _volumes_inherited_by_slot(snapshot: Snapshot, service: Service, key: SlotKey) -> list[InheritedVolume]:
     """The anonymous volumes that the slot's next task inherits, including those of its sidecars."""
     return [
         each
         for one in (service, *sidecars_of(snapshot, service.id))
-        for each in _inherited_without_sidecars(snapshot, one, key)
+        for each in _inherited_volumes_without_sidecars(snapshot, one, key)
     ]
 
 
 def inherited_by_task(snapshot: Snapshot, task: Task) -> list[InheritedVolume]:
     service = snapshot.services.get(task.service_id)
-    return [] if service is None else inherited_by_slot(snapshot, service, slot_key(task))
+    return [] if service is None else _volumes_inherited_by_slot(snapshot, service, slot_key(task))
 
 
 def required_by_service(snapshot: Snapshot, service: Service) -> Iterator[InheritedVolume]:
@@ -179,17 +183,19 @@ def required_by_service(snapshot: Snapshot, service: Service) -> Iterator[Inheri
     for key, _ in snapshot.tasks.slots(service.id) if has_anonymous_data(snapshot, service) else ():
         yield from (
             each
-            for each in _inherited_without_sidecars(snapshot, service, key)
+            for each in _inherited_volumes_without_sidecars(snapshot, service, key)
             if each.binds and snapshot.nodes.with_contents(each.name)
         )
 
 
 def required_by_slot(snapshot: Snapshot, service: Service, key: SlotKey) -> list[InheritedVolume]:
     """The anonymous volumes that keep the slot on their node, including those of its sidecars."""
-    return [each for each in inherited_by_slot(snapshot, service, key) if each.binds]
+    return [each for each in _volumes_inherited_by_slot(snapshot, service, key) if each.binds]
 
 
-def _inherited_without_sidecars(snapshot: Snapshot, service: Service, key: SlotKey) -> Iterator[InheritedVolume]:
+def _inherited_volumes_without_sidecars(
+    snapshot: Snapshot, service: Service, key: SlotKey
+) -> Iterator[InheritedVolume]:
     tasks = snapshot.tasks.in_slot(service.id, key)
     has_any = service.predecessor_id or any(task.status.anonymous_volumes for task in tasks)
     if not has_any or not keeps_anonymous_volumes(service.spec):
@@ -197,7 +203,7 @@ def _inherited_without_sidecars(snapshot: Snapshot, service: Service, key: SlotK
     holder, taken = task_holding_data(tasks), set[str]()
     upcoming = tasks[-1] if tasks and tasks[-1] is not holder and is_live(tasks[-1]) else None
     revision = snapshot.revisions.get(upcoming.revision_id) if upcoming is not None else None
-    replaced = _replaced_targets(snapshot, service, holder or upcoming or Task())
+    replaced = _paths_with_other_mounts(snapshot, service, holder or upcoming or Task())
     for volume in volumes_with_data(holder or Task()):
         if holder is not None and is_inherited(snapshot, service, holder, volume, (revision or service).spec):
             moved = snapshot.volumes.by_name(volume.name) or Volume()
@@ -205,11 +211,11 @@ def _inherited_without_sidecars(snapshot: Snapshot, service: Service, key: SlotK
             taken.add(volume.target)
             yield InheritedVolume(volume, moved.home.node_id or holder.node_id, holder, binds)
     if upcoming is not None and not has_used_volumes(upcoming):
-        found = _restored_by_rollback(snapshot, service, tasks, is_first=holder is None)
+        found = _volumes_restored_by_rollback(snapshot, service, tasks, is_first=holder is None)
         yield from (each for each in found if each.volume.target not in taken | replaced)
 
 
-def _replaced_targets(snapshot: Snapshot, service: Service, task: Task) -> set[str]:
+def _paths_with_other_mounts(snapshot: Snapshot, service: Service, task: Task) -> set[str]:
     """The paths at which the service gives this task's slot something other than an anonymous volume."""
     mounts = service.spec.task.container.mounts
     targets = [each.target for each in mounts if each.source or each.type != MOUNT_TYPE_VOLUME]
@@ -219,7 +225,7 @@ def _replaced_targets(snapshot: Snapshot, service: Service, task: Task) -> set[s
     return set(map(normpath, targets))
 
 
-def _restored_by_rollback(
+def _volumes_restored_by_rollback(
     snapshot: Snapshot, service: Service, tasks: Sequence[Task], *, is_first: bool
 ) -> list[InheritedVolume]:
     """The unused anonymous volumes (`Node.set_aside`) that a rollback gives back to the last of a slot's `tasks`.
@@ -265,7 +271,9 @@ def names_not_inherited(snapshot: Snapshot, service: Service) -> Iterator[str]:
             for each in volumes_with_data(task):
                 named[each.name] = named.get(each.name, False) or _is_always_inherited(service, task, each)
         if not all(named.values()):
-            passing = {each.name for each in _inherited_without_sidecars(snapshot, service, key) if each.holder.id}
+            passing = {
+                each.name for each in _inherited_volumes_without_sidecars(snapshot, service, key) if each.holder.id
+            }
             yield from (name for name, is_lasting in named.items() if not is_lasting and name not in passing)
 
 
@@ -278,7 +286,9 @@ def unneeded_volume_names(snapshot: Snapshot, node: Node, names: Iterable[str]) 
     removed = {*node.removed_services, *(service.id for service in snapshot.services.being_removed())}
     owners = {name: owner.service_id for name in names if (owner := owner_of_anonymous(name))}
     found = {
-        name for name, id_ in owners.items() if (name in listed or id_ in removed) and not _is_mounted(snapshot, name)
+        name
+        for name, id_ in owners.items()
+        if (name in listed or id_ in removed) and not _is_mounted_by_name(snapshot, name)
     }
     if found:  # a rollback may wait for some
         recreated = (service for service in snapshot.services if service.predecessor_id and not service.removing)
@@ -292,7 +302,7 @@ def names_set_aside_on_stop(snapshot: Snapshot, node: Node) -> set[str]:
     return {name for each in map(snapshot.services.get, owners) if each for name in names_not_inherited(snapshot, each)}
 
 
-def _is_mounted(snapshot: Snapshot, name: str) -> bool:
+def _is_mounted_by_name(snapshot: Snapshot, name: str) -> bool:
     """Whether a service mounts an anonymous volume by its name. Then it stays like any named one."""
     users = (service for service in snapshot.services.may_mount(name) if not service.removing)
     return any(mount.source == name for service in users for mount in service.spec.task.container.mounts)
@@ -349,12 +359,12 @@ def awaited_until(snapshot: Snapshot, each: InheritedVolume) -> float:
         return seconds_of(node.status.since) + (
             REBOOT_TIMEOUT if node.status.cause == NODE_CAUSE_SHUT_DOWN else DOWN_NODE_TIMEOUT
         )
-    if is_ended(each.holder) and node.id == each.holder.node_id and _was_removed(node, each.name):
+    if is_ended(each.holder) and node.id == each.holder.node_id and _was_volume_removed(node, each.name):
         return seconds_of(each.holder.status.recorded_at) + REPORT_DELAY
     return inf
 
 
-def _was_removed(node: Node, name: str) -> bool:
+def _was_volume_removed(node: Node, name: str) -> bool:
     """Whether a user has removed the volume: the node's complete report lists it neither as present nor as missing."""
     description = node.description
     return not is_cut(description) and name not in (

@@ -38,24 +38,26 @@ from orchestrator.core.volumes.replicas import exclusive_places, nodes_in_use, n
 from orchestrator.core.volumes.slots import local_volumes
 
 
-class Services(NamedTuple):
+class ServicePlacement(NamedTuple):
     """Where a set of services runs: the revisions whose tasks show their nodes, or else the node with their data."""
 
     ids: frozenset[str] = frozenset()
     revisions: frozenset[str] = frozenset()  # those that mount the volumes; tasks of earlier ones may be anywhere
     last_node: str = ""  # where their data is, if none has a node now; for example after a job that prepares it
 
-    def are_on(self, found: NodeTally) -> bool:
+    def includes_node(self, found: NodeTally) -> bool:
         return found.node.id == self.last_node or any(found.by_revision.get(each) for each in self.revisions)
 
 
 class Companions(NamedTuple):
     """The services whose node a service's tasks should share, because of their volumes."""
 
-    direct: Services = Services()  # the others that use one of its volumes
-    linked: Services = Services()  # those that must share a node, including itself; empty if each task is alone
+    direct: ServicePlacement = ServicePlacement()  # the others that use one of its volumes
+    linked: ServicePlacement = (
+        ServicePlacement()
+    )  # those that must share a node, including itself; empty if each task is alone
     constraints: frozenset[Constraint] = frozenset()  # of `linked`
-    copied: Services = Services()  # the others of its stack whose volumes have copies, if its own have
+    copied: ServicePlacement = ServicePlacement()  # the others of its stack whose volumes have copies, if its own have
     copied_constraints: frozenset[Constraint] = frozenset()
     taken: frozenset[str] = frozenset()  # the ids of the nodes where replicas of a database have their volumes
 
@@ -64,21 +66,21 @@ class Companions(NamedTuple):
         """The id of the node with the files that a service's replicas share. Empty if other services share them too."""
         return self.linked.last_node if len(self.linked.ids) == 1 else ""
 
-    def distance(self, found: NodeTally) -> int:
+    def sharing_penalty(self, found: NodeTally) -> int:
         """Rates a node for a task: 0 if the services with the same volumes run there, and more the worse the node suits."""
         if found.node.id in self.taken:
             return 8
         if not (self.direct.ids or self.linked.ids):
             return 0
         suits_all = all(constraint.allows(found.node) for constraint in self.constraints)
-        return 4 * (not self.linked.are_on(found)) + 2 * (not self.direct.are_on(found)) + (not suits_all)
+        return 4 * (not self.linked.includes_node(found)) + 2 * (not self.direct.includes_node(found)) + (not suits_all)
 
-    def distance_from_copied(self, found: NodeTally) -> int:
+    def failover_penalty(self, found: NodeTally) -> int:
         """Rates a node for a task: 0 if it has the stack's other volumes with copies, so that all can fail over together."""
         if not self.copied.ids:
             return 0
         suits_all = all(constraint.allows(found.node) for constraint in self.copied_constraints)
-        return 2 * (not self.copied.are_on(found)) + (not suits_all)
+        return 2 * (not self.copied.includes_node(found)) + (not suits_all)
 
 
 @dataclass
@@ -91,10 +93,10 @@ class _ServiceFacts:
     @cached_property
     def names(self) -> set[str]:
         """The names of the local volumes that the service could share with others."""
-        return _shared_names(self.snapshot, self.service.spec)
+        return _shareable_volume_names(self.snapshot, self.service.spec)
 
     @cached_property
-    def linking_names(self) -> set[str]:
+    def linking_volume_names(self) -> set[str]:
         """The names of the volumes that force other services that mount them onto the same node as this one."""
         spec = self.service.spec
         if (
@@ -103,25 +105,25 @@ class _ServiceFacts:
             or exclusive_volumes(self.snapshot, self.service)
         ):
             return set()
-        return _shared_names(self.snapshot, spec, with_fresh=False)
+        return _shareable_volume_names(self.snapshot, spec, with_fresh=False)
 
     @cached_property
-    def homes(self) -> set[str]:
+    def primary_node_ids(self) -> set[str]:
         """The ids of the primary nodes of the volumes that the service may share with others."""
-        return {volume_named(self.snapshot, name).home.node_id for name in self.linking_names} - {""}
+        return {volume_named(self.snapshot, name).home.node_id for name in self.linking_volume_names} - {""}
 
     @cached_property
     def has_copies(self) -> bool:
         """Whether other nodes keep copies of any volume that the service may share with others."""
-        return any(volume_named(self.snapshot, name).spec.copies.count for name in self.linking_names)
+        return any(volume_named(self.snapshot, name).spec.copies.count for name in self.linking_volume_names)
 
     @cached_property
-    def is_copied(self) -> bool:
+    def fails_over_with_stack(self) -> bool:
         """Whether the service's volumes have copies. False for members of a cluster such as etcd, which must stay apart."""
-        return self.has_copies and not self.is_member
+        return self.has_copies and not self.is_cluster_member
 
     @property
-    def is_member(self) -> bool:
+    def is_cluster_member(self) -> bool:
         """Whether the service belongs to a cluster such as etcd: it has `swarm.quorum`, or a swarm upgrade recorded that."""
         return bool(quorum_of(self.service.spec) or earlier_role_of(self.snapshot, self.service).cluster)
 
@@ -137,10 +139,10 @@ class _ServiceFacts:
             if task.node_id:
                 placed[task.revision_id].append(task)
         revisions = self.snapshot.revisions.of_service(self.service.id)
-        return [(each.id, _shared_names(self.snapshot, each.spec), placed[each.id]) for each in revisions]
+        return [(each.id, _shareable_volume_names(self.snapshot, each.spec), placed[each.id]) for each in revisions]
 
 
-class _Group:
+class _SharingGroup:
     """A set of services and the volumes that they share.
 
     Totals are cached, because each service asks where the others run."""
@@ -148,44 +150,49 @@ class _Group:
     def __init__(self, services: Mapping[str, _ServiceFacts], volumes: set[str]) -> None:
         self.services, self.volumes = services, volumes
 
-    def located(self, without: Collection[str] = (), without_volumes: Collection[str] = ()) -> Services:
+    def find_placement(self, without: Collection[str] = (), without_volumes: Collection[str] = ()) -> ServicePlacement:
         """Where the group's services run, except those whose ids are in `without`.
 
         Revisions that mount none of the group's volumes besides `without_volumes` are ignored too."""
-        dropped = {id_ for each in self._members(without) for id_, _, _ in each.revisions}
+        dropped = {id_ for each in self._facts_of_members(without) for id_, _, _ in each.revisions}
         named = set(without_volumes)
-        dropped |= {id_ for name in named for id_, names in self._mounting.get(name, ()) if names <= named}
-        ids, revisions = frozenset(self.services).difference(without), frozenset(self._tasks) - dropped
-        if not self._live <= dropped:
-            return Services(ids, revisions)
-        return Services(
-            ids, revisions, next((each.node_id for each in self._ran if each.revision_id not in dropped), "")
+        dropped |= {id_ for name in named for id_, names in self._revisions_by_volume.get(name, ()) if names <= named}
+        ids, revisions = frozenset(self.services).difference(without), frozenset(self._tasks_by_revision) - dropped
+        if not self._live_revision_ids <= dropped:
+            return ServicePlacement(ids, revisions)
+        return ServicePlacement(
+            ids, revisions, next((each.node_id for each in self._started_tasks if each.revision_id not in dropped), "")
         )
 
     def constraints(self, without: Collection[str] = ()) -> frozenset[Constraint]:
         """The placement constraints of the group's services, except those whose ids are in `without`."""
         return frozenset(
-            self._constraints - Counter(one for each in self._members(without) for one in each.constraints)
+            self._constraint_counts
+            - Counter(one for each in self._facts_of_members(without) for one in each.constraints)
         )
 
-    def first_home(self, without: Collection[str]) -> str:
-        return min(self._homes - Counter(one for each in self._members(without) for one in each.homes), default="")
+    def first_primary_node_id(self, without: Collection[str]) -> str:
+        return min(
+            self._primary_node_counts
+            - Counter(one for each in self._facts_of_members(without) for one in each.primary_node_ids),
+            default="",
+        )
 
     @cached_property
     def has_copies(self) -> bool:
         return any(each.has_copies for each in self.services.values())
 
-    def _members(self, ids: Iterable[str]) -> list[_ServiceFacts]:
+    def _facts_of_members(self, ids: Iterable[str]) -> list[_ServiceFacts]:
         return [self.services[id_] for id_ in ids if id_ in self.services]
 
     @cached_property
-    def _tasks(self) -> dict[str, list[Task]]:
+    def _tasks_by_revision(self) -> dict[str, list[Task]]:
         """The placed tasks of each revision that mounts any of the volumes."""
         known = (revision for each in self.services.values() for revision in each.revisions)
         return {id_: tasks for id_, names, tasks in known if not self.volumes.isdisjoint(names)}
 
     @cached_property
-    def _mounting(self) -> dict[str, list[tuple[str, set[str]]]]:
+    def _revisions_by_volume(self) -> dict[str, list[tuple[str, set[str]]]]:
         """For each volume, the ids of the revisions that mount it, each with all its volumes in this group."""
         found = defaultdict(list)
         for id_, names, _ in (revision for each in self.services.values() for revision in each.revisions):
@@ -194,22 +201,27 @@ class _Group:
         return found
 
     @cached_property
-    def _live(self) -> set[str]:
-        return {id_ for id_, tasks in self._tasks.items() if any(map(is_live, tasks))}
+    def _live_revision_ids(self) -> set[str]:
+        return {id_ for id_, tasks in self._tasks_by_revision.items() if any(map(is_live, tasks))}
 
     @cached_property
-    def _ran(self) -> list[Task]:
+    def _started_tasks(self) -> list[Task]:
         """The tasks that have run, the one that started last first."""
-        ran = (task for tasks in self._tasks.values() for task in tasks if task.status.HasField("running_since"))
+        ran = (
+            task
+            for tasks in self._tasks_by_revision.values()
+            for task in tasks
+            if task.status.HasField("running_since")
+        )
         return sorted(ran, key=lambda task: (seconds_of(task.status.running_since), task.id), reverse=True)
 
     @cached_property
-    def _constraints(self) -> Counter[Constraint]:
+    def _constraint_counts(self) -> Counter[Constraint]:
         return Counter(constraint for each in self.services.values() for constraint in each.constraints)
 
     @cached_property
-    def _homes(self) -> Counter[str]:
-        return Counter(node_id for each in self.services.values() for node_id in each.homes)
+    def _primary_node_counts(self) -> Counter[str]:
+        return Counter(node_id for each in self.services.values() for node_id in each.primary_node_ids)
 
 
 class _MountIndex:
@@ -220,87 +232,96 @@ class _MountIndex:
         self._unwritten = list(_services_to_be_created(snapshot, stacks))
         self._unlisted: dict[str, list[Service]] = {}  # by volume; the table's index of mounts lacks them
         for service in (*self._unwritten, *snapshot.services.being_removed()):
-            for name in _shared_names(snapshot, service.spec):
+            for name in _shareable_volume_names(snapshot, service.spec):
                 self._unlisted.setdefault(name, []).append(service)
         self._facts: dict[str, _ServiceFacts] = {}  # by service id
         self._users: dict[str, list[Service]] = {}
         self._mounters: dict[str, set[str]] = {}
-        self._using: dict[frozenset[str], _Group] = {}
-        self._linked: dict[str, _Group] = {}  # by service id
-        self._with_copies: dict[str, _Group] = {}
-        self._beside: dict[tuple[str, _Group], tuple[Services, frozenset[Constraint]]] = {}
+        self._using: dict[frozenset[str], _SharingGroup] = {}
+        self._linked: dict[str, _SharingGroup] = {}  # by service id
+        self._with_copies: dict[str, _SharingGroup] = {}
+        self._beside: dict[tuple[str, _SharingGroup], tuple[ServicePlacement, frozenset[Constraint]]] = {}
 
-    def of(self, service: Service) -> _ServiceFacts:
+    def facts_of(self, service: Service) -> _ServiceFacts:
         if service.id not in self._facts:
             self._facts[service.id] = _ServiceFacts(self._snapshot, service)
         return self._facts[service.id]
 
-    def users(self, name: str) -> list[Service]:
+    def services_mounting(self, name: str) -> list[Service]:
         if name not in self._users:
-            stored = {each.id: each for each in self._snapshot.services.may_mount(name) if name in self.of(each).names}
+            stored = {
+                each.id: each for each in self._snapshot.services.may_mount(name) if name in self.facts_of(each).names
+            }
             self._users[name] = [*stored.values(), *self._unlisted.get(name, ())]
         return self._users[name]
 
-    def using(self, volumes: set[str], asker: str) -> _Group:
+    def group_mounting(self, volumes: set[str], asker: str) -> _SharingGroup:
         """The services that mount any of these volumes.
 
         Volumes that only the service `asker` ever mounted are ignored, so that many services share one cached result."""
-        shared = frozenset(name for name in volumes if not self._ever_mounting(name) <= {asker})
+        shared = frozenset(name for name in volumes if not self._service_ids_that_ever_mounted(name) <= {asker})
         if shared not in self._using:
-            users = {user.id: self.of(user) for name in shared for user in self.users(name)}
-            self._using[shared] = _Group(users, set(shared))
+            users = {user.id: self.facts_of(user) for name in shared for user in self.services_mounting(name)}
+            self._using[shared] = _SharingGroup(users, set(shared))
         return self._using[shared]
 
-    def _ever_mounting(self, name: str) -> set[str]:
+    def _service_ids_that_ever_mounted(self, name: str) -> set[str]:
         if name not in self._mounters:
             earlier = (each.service_id for each in self._snapshot.revisions.may_mount([name]))
-            self._mounters[name] = {*earlier, *(each.id for each in self.users(name))}
+            self._mounters[name] = {*earlier, *(each.id for each in self.services_mounting(name))}
         return self._mounters[name]
 
-    def linked_to(self, service: Service) -> _Group:
+    def group_linked_to(self, service: Service) -> _SharingGroup:
         """The service, and all services that share volumes with it, directly or through others."""
         if (group := self._linked.get(service.id)) is None:
-            group = self._closure([service])
+            group = self._expand_to_linked_group([service])
             if service.id in self._snapshot.services and not service.removing:  # otherwise no link leads back to it
                 self._linked |= dict.fromkeys(group.services, group)
         return group
 
-    def other_services_with_copies(self, stack: str, linked: _Group) -> tuple[Services, frozenset[Constraint]]:
+    def other_services_with_copies(
+        self, stack: str, linked: _SharingGroup
+    ) -> tuple[ServicePlacement, frozenset[Constraint]]:
         """The stack's services outside `linked` whose volumes have copies, and their constraints."""
         if (stack, linked) not in self._beside:
-            copied, own = self._copied(stack), linked.services
-            others = copied.located(own, linked.volumes)._replace(last_node=copied.first_home(own))
+            copied, own = self._group_with_copies(stack), linked.services
+            others = copied.find_placement(own, linked.volumes)._replace(last_node=copied.first_primary_node_id(own))
             self._beside[stack, linked] = others, copied.constraints(own)
         return self._beside[stack, linked]
 
-    def _copied(self, stack: str) -> _Group:
+    def _group_with_copies(self, stack: str) -> _SharingGroup:
         """The stack's services whose volumes have copies, and all services that share volumes with them."""
         if stack not in self._with_copies:
             coming = (each for each in self._unwritten if each.spec.labels.get(STACK_LABEL) == stack)
             services = (*self._snapshot.services.in_stack(stack), *coming)
-            copied = (each for each in services if not each.removing and self.of(each).is_copied)
-            self._with_copies[stack] = self._closure(copied)
+            copied = (each for each in services if not each.removing and self.facts_of(each).fails_over_with_stack)
+            self._with_copies[stack] = self._expand_to_linked_group(copied)
         return self._with_copies[stack]
 
-    def _closure(self, services: Iterable[Service]) -> _Group:
-        linked = {service.id: self.of(service) for service in services}
-        names = {name for each in linked.values() for name in each.linking_names}
+    def _expand_to_linked_group(self, services: Iterable[Service]) -> _SharingGroup:
+        linked = {service.id: self.facts_of(service) for service in services}
+        names = {name for each in linked.values() for name in each.linking_volume_names}
         waiting = list(names)
         while waiting:
-            for user in self.users(name := waiting.pop()):
-                if user.id not in linked and not user.removing and name in (more := self.of(user).linking_names):
-                    linked[user.id] = self.of(user)
+            for user in self.services_mounting(name := waiting.pop()):
+                if (
+                    user.id not in linked
+                    and not user.removing
+                    and name in (more := self.facts_of(user).linking_volume_names)
+                ):
+                    linked[user.id] = self.facts_of(user)
                     waiting += more - names
                     names |= more
-        return _Group(linked, names)
+        return _SharingGroup(linked, names)
 
 
 def companions(snapshot: Snapshot, revisions: Iterable[ServiceRevision]) -> Mapping[str, Companions]:
     """For the id of each revision, the services whose node its tasks should share because of their volumes."""
-    wanted = [(revision, _shared_names(snapshot, revision.spec)) for revision in revisions]
+    wanted = [(revision, _shareable_volume_names(snapshot, revision.spec)) for revision in revisions]
     sharing = _MountIndex(snapshot, {revision.spec.labels.get(STACK_LABEL, "") for revision, names in wanted if names})
     return {
-        revision.id: _companions(snapshot, revision, sharing) if names else Companions() for revision, names in wanted
+        revision.id: _find_companions(snapshot, revision, sharing) if names else Companions()
+        for revision, names in wanted
     }
 
 
@@ -312,7 +333,7 @@ def linked_services(snapshot: Snapshot, service: Service) -> list[Service]:
 def linked_groups(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[list[Service]]:
     """Yields each group of services that share volumes with one of `services`, once. A group has at least two."""
     sharing = _MountIndex(snapshot)
-    for group in dict.fromkeys(sharing.linked_to(snapshot.services.get(each.id) or each) for each in services):
+    for group in dict.fromkeys(sharing.group_linked_to(snapshot.services.get(each.id) or each) for each in services):
         if len(group.services) > 1:
             yield [snapshot.services[id_] for id_ in sorted(group.services) if id_ in snapshot.services]
 
@@ -327,36 +348,38 @@ def _services_to_be_created(snapshot: Snapshot, stacks: Iterable[str]) -> Iterat
                 yield Service(id=spec.name, spec=spec)
 
 
-def _companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _MountIndex) -> Companions:
+def _find_companions(snapshot: Snapshot, revision: ServiceRevision, sharing: _MountIndex) -> Companions:
     own = snapshot.services.get(revision.service_id) or Service(id=revision.service_id, spec=revision.spec)
-    direct = sharing.using(_shared_names(snapshot, revision.spec), own.id).located(without=[own.id])
-    linked = sharing.linked_to(own)  # not the revision, because scaling does not change that
-    together = linked.located() if len(linked.services) > 1 else _locate_replicas(snapshot, own, linked)
+    direct = sharing.group_mounting(_shareable_volume_names(snapshot, revision.spec), own.id).find_placement(
+        without=[own.id]
+    )
+    linked = sharing.group_linked_to(own)  # not the revision, because scaling does not change that
+    together = linked.find_placement() if len(linked.services) > 1 else _locate_replicas(snapshot, own, linked)
     stack = own.spec.labels.get(STACK_LABEL)
-    is_copied = linked.has_copies and not sharing.of(own).is_member
+    is_copied = linked.has_copies and not sharing.facts_of(own).is_cluster_member
     copied = (
         sharing.other_services_with_copies(stack, linked)
         if stack and is_copied
-        else (Services(), frozenset[Constraint]())
+        else (ServicePlacement(), frozenset[Constraint]())
     )
     taken = frozenset(node_id for _, node_id in exclusive_places(snapshot, own))
     return Companions(direct, together, linked.constraints() if together.ids else frozenset(), *copied, taken)
 
 
-def _locate_replicas(snapshot: Snapshot, service: Service, alone: _Group) -> Services:
+def _locate_replicas(snapshot: Snapshot, service: Service, alone: _SharingGroup) -> ServicePlacement:
     """Where the service's replicas run, if new ones must join them to share their volumes.
 
     Empty if they need not, or if the volumes are on several nodes already."""
     if not (alone.volumes and wants_one_node(snapshot, service)):
-        return Services()
-    found = alone.located()
+        return ServicePlacement()
+    found = alone.find_placement()
     holders = nodes_with_files(snapshot, service, alone.volumes)
     if len(holders | nodes_in_use(snapshot, service.id, found.revisions)) > 1:
-        return Services()
+        return ServicePlacement()
     return found._replace(last_node=min(holders, default=""))
 
 
-def _shared_names(snapshot: Snapshot, spec: ServiceSpec, *, with_fresh: bool = True) -> set[str]:
+def _shareable_volume_names(snapshot: Snapshot, spec: ServiceSpec, *, with_fresh: bool = True) -> set[str]:
     """The names of the service's local volumes, except those that differ from task to task."""
     names = (in_service(each, spec.name) for each in local_volumes(snapshot, spec.task, with_fresh=with_fresh))
     return {name for name in names if "{{" not in name}

@@ -82,10 +82,10 @@ def candidates(snapshot: Snapshot, name: str, *, also: str = "") -> list[Candida
 
     The reports of `ignored_nodes` are left out. `also` is the id of a node to include anyway, because the caller asks
     about that node."""
-    return list(_contents(snapshot, name, without=ignored_nodes(snapshot, name) - {also}))
+    return list(_contents_except_on_nodes(snapshot, name, without=ignored_nodes(snapshot, name) - {also}))
 
 
-def _contents(snapshot: Snapshot, name: str, *, without: set[str]) -> Iterator[Candidate]:
+def _contents_except_on_nodes(snapshot: Snapshot, name: str, *, without: set[str]) -> Iterator[Candidate]:
     for node in sorted(snapshot.nodes.with_contents(name), key=lambda node: node.id):
         if node.id not in without:
             yield from cached_contents_reported_by(snapshot, node, name)
@@ -115,11 +115,13 @@ def ignored_nodes(snapshot: Snapshot, name: str) -> set[str]:
     These are the nodes to which the managers never assigned the volume. The result is empty unless an assigned node has
     files in the volume, or has a task that mounts it."""
     ids = nodes_never_given_volume(snapshot, name)
-    given = _contents(snapshot, name, without=ids) if ids else ()
-    return ids if any(not each.is_empty or _has_task(snapshot, each.node_id, name) for each in given) else set()
+    given = _contents_except_on_nodes(snapshot, name, without=ids) if ids else ()
+    return (
+        ids if any(not each.is_empty or _has_task_mounting(snapshot, each.node_id, name) for each in given) else set()
+    )
 
 
-def _has_task(snapshot: Snapshot, node_id: str, name: str) -> bool:
+def _has_task_mounting(snapshot: Snapshot, node_id: str, name: str) -> bool:
     """Whether a task on the node mounts the volume. It may have stopped."""
     return any(
         name in volume_names(revision.spec.task, task.service_name, task.slot)
@@ -129,7 +131,7 @@ def _has_task(snapshot: Snapshot, node_id: str, name: str) -> bool:
 
 
 @dataclass
-class _Reports:
+class _VolumeReports:
     """What a node's description says about one volume."""
 
     used: list[UsedVolume] = field(default_factory=list)
@@ -137,18 +139,20 @@ class _Reports:
     contents: list[Contents] = field(default_factory=list)
 
 
-_REPORTS: WeakKeyDictionary[NodeTable, dict[str, dict[str, _Reports]]] = WeakKeyDictionary()  # by node id and name
+_REPORTS: WeakKeyDictionary[NodeTable, dict[str, dict[str, _VolumeReports]]] = (
+    WeakKeyDictionary()
+)  # by node id and name
 
 
 def contents_reported_by(node: Node, name: str) -> Iterator[Candidate]:
     """The node's own volume of this name, and its copy. A truncated report may lack their versions."""
     description = node.description
-    reports = _Reports(
+    reports = _VolumeReports(
         [each for each in description.used_volumes if each.name == name],
         [each for each in description.volumes if each.name == name],
         [each for each in description.contents if each.name == name],
     )
-    return _candidates_in(reports, node, name)
+    return _contents_in_reports(reports, node, name)
 
 
 def cached_contents_reported_by(snapshot: Snapshot, node: Node, name: str) -> Iterator[Candidate]:
@@ -157,7 +161,7 @@ def cached_contents_reported_by(snapshot: Snapshot, node: Node, name: str) -> It
         return contents_reported_by(node, name)
     known = _REPORTS.setdefault(snapshot.nodes, {})
     if node.id not in known:
-        by_name = defaultdict[str, _Reports](_Reports)
+        by_name = defaultdict[str, _VolumeReports](_VolumeReports)
         for used in node.description.used_volumes:
             by_name[used.name].used.append(used)
         for held in node.description.volumes:
@@ -165,10 +169,10 @@ def cached_contents_reported_by(snapshot: Snapshot, node: Node, name: str) -> It
         for contents in node.description.contents:
             by_name[contents.name].contents.append(contents)
         known[node.id] = by_name
-    return _candidates_in(known[node.id].get(name) or _Reports(), node, name)
+    return _contents_in_reports(known[node.id].get(name) or _VolumeReports(), node, name)
 
 
-def _candidates_in(reports: _Reports, node: Node, name: str) -> Iterator[Candidate]:
+def _contents_in_reports(reports: _VolumeReports, node: Node, name: str) -> Iterator[Candidate]:
     used = next(iter(reports.used), None)
     by_kind = {} if used is None else {False: Contents(name=name)}  # by whether it is a copy
     for held in reports.held:
@@ -205,13 +209,13 @@ def sort_newest_first(found: Sequence[Candidate]) -> list[Candidate]:
     The version that contains or supersedes the most others comes first. Ties go to the longer history, then the later
     date."""
 
-    def beaten(one: Candidate) -> tuple[int, int, float]:
+    def newness(one: Candidate) -> tuple[int, int, float]:
         relations = [versions.compare(one.contents, other.contents) for other in found if other is not one]
         at = one.contents.contents_at if one.used is None else one.used.used_at
         position = max((branch.position for branch in one.contents.version.branches), default=0)
         return relations.count(Relation.OLDER) + relations.count(Relation.SUPERSEDED), position, seconds_of(at)
 
-    return sorted(found, key=beaten, reverse=True)
+    return sorted(found, key=newness, reverse=True)
 
 
 def terms_of(found: Sequence[Candidate]) -> list[Term]:
@@ -236,15 +240,15 @@ class ContentsConflict:
     @property
     def may_be_late_report(self) -> bool:
         """Whether the newer files may just be copies of this volume, which look newer because its own node reports late."""
-        return not versions.is_left_behind(self.ours) and all(map(self._may_be_ours, self.rivals))
+        return not versions.is_left_behind(self.ours) and all(map(self._may_be_copy_of_ours, self.rivals))
 
     @property
     def stops_tasks(self) -> bool:
         """Whether running tasks must stop. A newer backup alone, or a late report, only keeps new tasks from starting."""
         on_nodes = (each for each in self.rivals if each.node is not None)
-        return versions.is_left_behind(self.ours) or not all(map(self._may_be_ours, on_nodes))
+        return versions.is_left_behind(self.ours) or not all(map(self._may_be_copy_of_ours, on_nodes))
 
-    def _may_be_ours(self, other: Candidate) -> bool:
+    def _may_be_copy_of_ours(self, other: Candidate) -> bool:
         branches = {each.id for each in other.contents.version.branches}
         is_same_term = other.contents.version.term == self.ours.version.term
         ours = self.ours.version.branches
@@ -277,7 +281,7 @@ def conflict_on(snapshot: Snapshot, name: str, node: Node) -> ContentsConflict |
     found, volume = candidates(snapshot, name, also=node.id), snapshot.volumes.on_node(name, node.id)
     is_primary = volume is not None and volume.home.node_id == node.id
     chosen = (
-        adopted_contents(volume, found)
+        _contents_used_by_primary(volume, found)
         if volume is not None and is_primary
         else contents_on_node(found, node.id, own=True)
     )
@@ -294,7 +298,7 @@ def conflict_on(snapshot: Snapshot, name: str, node: Node) -> ContentsConflict |
     return ContentsConflict(node_name(node), ours, chosen, better) if better or versions.is_left_behind(ours) else None
 
 
-def adopted_contents(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
+def _contents_used_by_primary(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
     """The volume or copy that the primary node uses, or is about to use. None if it starts with an empty volume."""
     own, copy = (contents_on_node(found, volume.home.node_id, own=is_own) for is_own in (True, False))
     with suppress(FailedPrecondition):  # the agent says that its copy is gone

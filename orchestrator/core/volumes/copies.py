@@ -38,33 +38,35 @@ class Demands:
         self._of_service: dict[str, Demand] = {}  # by id
         self._together: dict[str, list[set[str]]] = {}  # the `volume_sets` by the id of the service
         self._unfit: dict[str, frozenset[str]] = {}  # by the volume's id
-        self._precedence: dict[str, tuple[int, bool, str]] = {}  # likewise
+        self._sort_keys: dict[str, tuple[int, bool, str]] = {}  # likewise
 
-    def on(self, snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
+    def of_services_using(self, snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
         """What each service that uses the volume requires of a node, such as its constraints and platform."""
         users, known = list(users_of(snapshot, volume)), self._of_service
         known |= {each.id: demand_on(snapshot, each) for each in users if each.id not in known}
         return [known[each.id] for each in users]
 
-    def unfit_for_set(self, snapshot: Snapshot, volume: Volume) -> set[str]:
+    def nodes_unable_to_run_set(self, snapshot: Snapshot, volume: Volume) -> set[str]:
         """The ids of the nodes that cannot run the tasks of some other volume that fails over together with this one."""
-        others = _ids_of_others(snapshot, volume)
+        others = _other_ids_in_copy_set(snapshot, volume)
         for id_ in others.difference(self._unfit):
-            demands = self.on(snapshot, snapshot.volumes[id_])
+            demands = self.of_services_using(snapshot, snapshot.volumes[id_])
             self._unfit[id_] = frozenset(node.id for node in snapshot.nodes if not can_run(node, demands))
         return set().union(*set(map(self._unfit.__getitem__, others)))
 
-    def followed(self, snapshot: Snapshot, volume: Volume) -> set[str]:
+    def copy_nodes_of_leading_volume(self, snapshot: Snapshot, volume: Volume) -> set[str]:
         """The ids of the nodes that this volume's copies should prefer, so that its copy set stays together.
 
         These are the nodes with copies of the set's *leading* volume, the one with the most copies. The result is empty
         for that volume itself."""
-        others = _ids_of_others(snapshot, volume)
-        self._precedence |= {id_: _precedence(snapshot.volumes[id_]) for id_ in others.difference(self._precedence)}
-        *_, first = min([_precedence(volume), *map(self._precedence.__getitem__, others)])
+        others = _other_ids_in_copy_set(snapshot, volume)
+        self._sort_keys |= {
+            id_: _leading_volume_sort_key(snapshot.volumes[id_]) for id_ in others.difference(self._sort_keys)
+        }
+        *_, first = min([_leading_volume_sort_key(volume), *map(self._sort_keys.__getitem__, others)])
         return set() if first == volume.id else {copy.node_id for copy in snapshot.volumes[first].copies}
 
-    def sibling_ids(self, snapshot: Snapshot, volume: Volume) -> set[str]:
+    def ids_of_volumes_mounted_with(self, snapshot: Snapshot, volume: Volume) -> set[str]:
         """The ids of the other volumes that tasks need together with this one."""
         found: set[str] = set()
         for service in possible_users(snapshot, volume.spec.name):
@@ -74,11 +76,11 @@ class Demands:
         return found - {volume.id}
 
 
-def _ids_of_others(snapshot: Snapshot, volume: Volume) -> set[str]:
+def _other_ids_in_copy_set(snapshot: Snapshot, volume: Volume) -> set[str]:
     return set(snapshot.volumes.ids_in_set(volume.copy_set)) - {volume.id}
 
 
-def _precedence(volume: Volume) -> tuple[int, bool, str]:
+def _leading_volume_sort_key(volume: Volume) -> tuple[int, bool, str]:
     return -volume.spec.copies.count, not volume.copies, volume.id
 
 
@@ -88,64 +90,72 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float, known: Demands
     present = [copy.node_id for copy in volume.copies if copy.node_id in snapshot.nodes and copy.node_id != primary]
     copies = copies_of(snapshot, volume)
     complete = {copy.node.id for copy in copies if copy.held.generation == volume.home.generation}
-    choice = _CopyChoice(snapshot, volume, present, known or Demands())
-    chosen = choice.completed(choice.kept(complete, now))
+    choice = _CopyNodeChooser(snapshot, volume, present, known or Demands())
+    chosen = choice.add_missing_nodes(choice.nodes_to_keep(complete, now))
     if len(complete.intersection(chosen)) < wanted:  # the old copies stay until the new ones are complete
         chosen += [copy.node.id for copy in copies if copy.node.id in present and copy.node.id not in chosen]
     returns = (awaited_until(snapshot.nodes[node_id]) for node_id in present)
     return ChosenCopyNodes(sorted(chosen), min((at for at in returns if now < at < float("inf")), default=None))
 
 
-class _CopyChoice:
+class _CopyNodeChooser:
     """Chooses the nodes for the copies of one volume. `present` has the ids of the nodes that were chosen last time."""
 
     def __init__(self, snapshot: Snapshot, volume: Volume, present: Sequence[str], known: Demands) -> None:
         self._snapshot, self._volume, self._present, self._known = snapshot, volume, present, known
         self._wanted = volume.spec.copies.count
-        self._demands = known.on(snapshot, volume) if self._wanted else ()
-        self._followed = known.followed(snapshot, volume)
+        self._demands = known.of_services_using(snapshot, volume) if self._wanted else ()
+        self._followed = known.copy_nodes_of_leading_volume(snapshot, volume)
 
-    def kept(self, complete: Collection[str], now: float) -> list[str]:
+    def nodes_to_keep(self, complete: Collection[str], now: float) -> list[str]:
         """The ids of the nodes that keep their copies. If there are too many, `complete` copies are preferred."""
         nodes = (self._snapshot.nodes[node_id] for node_id in self._present)
         good = [node for node in nodes if node.spec.availability != AVAILABILITY_DRAIN and awaited_until(node) > now]
-        good.sort(key=lambda node: (self._is_unfit(node), node.id not in self._followed, node.id not in complete))
+        good.sort(
+            key=lambda node: (
+                self._is_unable_to_run_tasks(node),
+                node.id not in self._followed,
+                node.id not in complete,
+            )
+        )
         good = good[: self._wanted]
-        if good and self._has_better(good[-1]):
+        if good and self._has_better_alternative(good[-1]):
             good.pop()
         return [node.id for node in good]
 
-    def completed(self, kept: Sequence[str]) -> list[str]:
+    def add_missing_nodes(self, kept: Sequence[str]) -> list[str]:
         """The `kept` nodes, and the best new ones until the volume has enough copies."""
         chosen = list(kept)
-        ranked = self._others() if len(chosen) < self._wanted else []
+        ranked = self._ranked_new_nodes() if len(chosen) < self._wanted else []
         while len(chosen) < self._wanted and ranked:
             holders = map(self._snapshot.nodes.get, (self._volume.home.node_id, *chosen))
             taken = set(filter(None, map(zone_of, holders)))
-            best = min(ranked, key=partial(self._drawbacks, taken))  # the first of the best
+            best = min(ranked, key=partial(self._drawbacks_of_node, taken))  # the first of the best
             ranked.remove(best)
             chosen.append(best.id)
         return chosen
 
-    def _drawbacks(self, taken_zones: Collection[str], node: Node) -> tuple[bool, ...]:
+    def _drawbacks_of_node(self, taken_zones: Collection[str], node: Node) -> tuple[bool, ...]:
         return not can_run(node, self._demands), node.id not in self._followed, zone_of(node) in taken_zones
 
-    def _is_unfit(self, node: Node) -> bool:
+    def _is_unable_to_run_tasks(self, node: Node) -> bool:
         """Whether the node is up, but cannot run the volume's tasks."""
         return awaited_until(node) == float("inf") and not can_run(node, self._demands)
 
-    def _has_better(self, node: Node) -> bool:
+    def _has_better_alternative(self, node: Node) -> bool:
         """Whether another node should get this node's copy.
 
         It should if only the other node can run the volume's tasks, or only it has the volumes that fail over with this
         one."""
-        if self._is_unfit(node):
-            return any(can_run(other, self._demands) for other in self._others())
+        if self._is_unable_to_run_tasks(node):
+            return any(can_run(other, self._demands) for other in self._ranked_new_nodes())
         if self._followed and node.id not in self._followed:
-            return any(other.id in self._followed and can_run(other, self._demands) for other in self._others())
+            return any(
+                other.id in self._followed and can_run(other, self._demands) for other in self._ranked_new_nodes()
+            )
         return False
 
-    def _others(self) -> list[Node]:
+    def _ranked_new_nodes(self) -> list[Node]:
         return rank_copy_nodes(self._snapshot, self._volume, {self._volume.home.node_id, *self._present}, self._known)
 
 
@@ -157,8 +167,8 @@ def rank_copy_nodes(
     The best nodes can run its tasks and those of its copy set, hold copies of the tasks' other volumes, and have the
     fewest copies."""
     known = known or Demands()
-    demands, unfit_for_set = known.on(snapshot, volume), known.unfit_for_set(snapshot, volume)
-    together, copies_on = known.sibling_ids(snapshot, volume), snapshot.volumes.ids_with_copy_on
+    demands, unfit_for_set = known.of_services_using(snapshot, volume), known.nodes_unable_to_run_set(snapshot, volume)
+    together, copies_on = known.ids_of_volumes_mounted_with(snapshot, volume), snapshot.volumes.ids_with_copy_on
     nodes = [node for node in snapshot.nodes if node.id not in without and can_receive(node)]
     nodes.sort(key=lambda node: (together.isdisjoint(copies_on(node.id)), len(copies_on(node.id)), node.id))
     return sorted(nodes, key=lambda node: (not can_run(node, demands), node.id in unfit_for_set))
@@ -166,7 +176,7 @@ def rank_copy_nodes(
 
 def sibling_volumes(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
     """The other volumes of the services that use this one. A task needs them all on one node."""
-    return [snapshot.volumes[id_] for id_ in sorted(Demands().sibling_ids(snapshot, volume))]
+    return [snapshot.volumes[id_] for id_ in sorted(Demands().ids_of_volumes_mounted_with(snapshot, volume))]
 
 
 def can_receive(node: Node | None) -> bool:
@@ -180,7 +190,7 @@ def can_receive(node: Node | None) -> bool:
 
 
 def demands_on(snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
-    return Demands().on(snapshot, volume)
+    return Demands().of_services_using(snapshot, volume)
 
 
 def demand_on(snapshot: Snapshot, service: Service) -> Demand:

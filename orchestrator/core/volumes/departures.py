@@ -38,7 +38,7 @@ MEANT_TO_STAY = frozenset(
 
 
 @dataclass(frozen=True)
-class Departure:
+class DrainOutcome:
     """What a drain does with one volume or host directory of a node: it moves, or it stays for a reason."""
 
     name: str
@@ -57,7 +57,7 @@ class Departure:
         return self.is_data and self.cause != MOVES
 
 
-def departures(snapshot: Snapshot, node: Node) -> list[Departure]:
+def departures(snapshot: Snapshot, node: Node) -> list[DrainOutcome]:
     """What a drain does with each volume of the node, sorted by name.
 
     The result includes the bind-mounted host directories that keep slots on the node."""
@@ -65,15 +65,17 @@ def departures(snapshot: Snapshot, node: Node) -> list[Departure]:
     rooms = Rooms(snapshot, users)
     for group, causes in drained_groups(snapshot, users, node, volume_names_on(snapshot, users, node)):
         has_begun = all(moving_volume(snapshot, name, node) for name in group.names)
-        obstacle = MOVES if has_begun or any(causes) else _find_target(Targets(snapshot, users, group, rooms), rooms)
+        obstacle = (
+            MOVES if has_begun or any(causes) else _reserve_target_node(Targets(snapshot, users, group, rooms), rooms)
+        )
         for member, cause in zip(group.members, causes, strict=True):
             services = sorted({user.service.spec.name for user in member.users if user.is_kept})
             moving = moving_volume(snapshot, member.name, node)
-            found.append(Departure(member.name, MOVES if moving else cause or obstacle, services, moving))
+            found.append(DrainOutcome(member.name, MOVES if moving else cause or obstacle, services, moving))
     bound = {str(each): each.service.spec.name for each in directories_on(snapshot, node.id)}
-    found += (Departure(name, control.STAY_CAUSE_DIRECTORY, [service]) for name, service in bound.items())
-    if _may_have_more(snapshot, node):
-        found.append(Departure("", control.STAY_CAUSE_UNREPORTED))
+    found += (DrainOutcome(name, control.STAY_CAUSE_DIRECTORY, [service]) for name, service in bound.items())
+    if _may_have_unreported_volumes(snapshot, node):
+        found.append(DrainOutcome("", control.STAY_CAUSE_UNREPORTED))
     return sorted(found, key=lambda each: each.name)
 
 
@@ -88,7 +90,7 @@ def drained_groups(
         is_empty = all(reported.get(name, UsedVolume()).empty for name in group.names)  # the quicker check
         if is_empty and is_dispensable(snapshot, group):
             continue
-        causes = [_why_stays(snapshot, each, reported.get(each.name, UsedVolume())) for each in group.members]
+        causes = [_why_volume_stays(snapshot, each, reported.get(each.name, UsedVolume())) for each in group.members]
         yield group, [cause or control.STAY_CAUSE_LINKED for cause in causes] if any(causes) else causes
 
 
@@ -118,13 +120,14 @@ def volume_names_on(snapshot: Snapshot, users: Users, node: Node) -> list[str]:
     for owner in {(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}:
         names.update(
             name
-            for name in users.names_of(*owner)
-            if name not in names and any(user.node_id == node.id and user.is_kept for user in users.of(name))
+            for name in users.volume_names_of_slot(*owner)
+            if name not in names
+            and any(user.node_id == node.id and user.is_kept for user in users.slots_of_volume(name))
         )
     return sorted(names - unneeded_volume_names(snapshot, node, names) - names_set_aside_on_stop(snapshot, node))
 
 
-def _why_stays(snapshot: Snapshot, member: GroupedVolume, used: UsedVolume) -> Cause:
+def _why_volume_stays(snapshot: Snapshot, member: GroupedVolume, used: UsedVolume) -> Cause:
     is_needed = any(user.is_kept for user in member.users)
     if member.cause in (control.STAY_CAUSE_SUPERSEDED, control.STAY_CAUSE_GLOBAL):
         return member.cause
@@ -137,21 +140,21 @@ def _why_stays(snapshot: Snapshot, member: GroupedVolume, used: UsedVolume) -> C
     return member.cause
 
 
-def _find_target(targets: Targets, rooms: Rooms) -> Cause:
+def _reserve_target_node(targets: Targets, rooms: Rooms) -> Cause:
     """Reserves room on the first node that can take the volumes, and returns `MOVES`. Else returns why none can."""
     cause = control.STAY_CAUSE_NO_TARGET
     for node in sorted(targets.eligible_nodes(), key=lambda each: each.id):
-        if targets.taken_name(node):
+        if targets.conflicting_volume_name(node):
             cause = cause if cause == control.STAY_CAUSE_NO_ROOM else control.STAY_CAUSE_NAME_TAKEN
         elif targets.why_full(node):
             cause = control.STAY_CAUSE_NO_ROOM
         else:
-            rooms.promise(node, targets.needs)
+            rooms.reserve(node, targets.needs)
             return MOVES
     return cause
 
 
-def _may_have_more(snapshot: Snapshot, node: Node) -> bool:
+def _may_have_unreported_volumes(snapshot: Snapshot, node: Node) -> bool:
     """Whether the node may have volumes in use that it did not report, because its report reached the size limit.
 
     Superseded volumes come last in a report. So if the last one is superseded, only superseded ones are missing."""

@@ -52,10 +52,10 @@ def _find_dependents(snapshot: Snapshot, service: Service) -> Iterator[Service]:
         return
     if snapshot not in _WITH_DATA:
         _WITH_DATA[snapshot] = list(filter(partial(_has_data, snapshot), snapshot.services))
-    names = "|".join(map(re.escape, sorted(_names_of(snapshot, service))))
+    names = "|".join(map(re.escape, sorted(_host_names_and_addresses_of(snapshot, service))))
     mention = re.compile(rf"(?<![\w-])(?:{names})(?![\w-])".encode())
     for other in _WITH_DATA[snapshot]:
-        if _may_reach(snapshot, other, service) and any(map(mention.search, _settings_of(snapshot, other))):
+        if _may_reach(snapshot, other, service) and any(map(mention.search, _settings_as_bytes(snapshot, other))):
             yield other
 
 
@@ -68,7 +68,7 @@ def _has_data(snapshot: Snapshot, service: Service) -> bool:
     )
 
 
-def _names_of(snapshot: Snapshot, service: Service) -> set[str]:
+def _host_names_and_addresses_of(snapshot: Snapshot, service: Service) -> set[str]:
     """The names and addresses that lead to the service or to one of its tasks."""
     spec, slots = service.spec, slot_numbers(snapshot, service) or [1]
     aliases = (name for each in spec.task.networks for name in (*each.task_aliases, *each.host_aliases))
@@ -87,7 +87,7 @@ def _may_reach(snapshot: Snapshot, client: Service, server: Service) -> bool:
     return bool(networks) or one.labels.get(STACK_LABEL) == other.labels.get(STACK_LABEL)
 
 
-def _settings_of(snapshot: Snapshot, service: Service) -> Iterator[bytes]:
+def _settings_as_bytes(snapshot: Snapshot, service: Service) -> Iterator[bytes]:
     """Yields the service's command, the values of its variables, its dependencies, and the contents of its configs."""
     container = service.spec.task.container
     values = (each.partition("=")[2] for each in container.env)

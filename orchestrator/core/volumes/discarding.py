@@ -29,18 +29,18 @@ def discard_volumes(snapshot: Snapshot, now: float) -> Iterator[Change]:
 
     Call this before the reaper deletes a removed service or an old task from the store."""
     removing = sorted(service.id for service in snapshot.services.being_removed())
-    removed = _removing_by_node(snapshot, removing)
+    removed = _removing_service_ids_by_node(snapshot, removing)
     if not (removed or removing):
         return
     mounted = {each.source for one in snapshot.services if not one.removing for each in volume_mounts(one.spec.task)}
     gone = {*removing, *(id_ for node in snapshot.nodes.with_anonymous_volumes() for id_ in node.removed_services)}
     for volume in snapshot.volumes:
-        if volume.spec.name not in mounted and _is_abandoned(snapshot, volume, gone):
+        if volume.spec.name not in mounted and _is_volume_abandoned(snapshot, volume, gone):
             yield Remove(kinds.VOLUME, volume.id)
     yield from _update_node_lists(snapshot, removed, mounted, now)
 
 
-def _removing_by_node(snapshot: Snapshot, removing: Sequence[str]) -> dict[str, list[str]]:
+def _removing_service_ids_by_node(snapshot: Snapshot, removing: Sequence[str]) -> dict[str, list[str]]:
     """For each node with anonymous volumes, the ids of the services in `removing` that have some there."""
     removed: dict[str, list[str]] = {node.id: [] for node in snapshot.nodes.with_anonymous_volumes()}
     for service_id in removing:
@@ -50,7 +50,7 @@ def _removing_by_node(snapshot: Snapshot, removing: Sequence[str]) -> dict[str, 
     return removed
 
 
-def _is_abandoned(snapshot: Snapshot, volume: Volume, gone: Collection[str]) -> bool:
+def _is_volume_abandoned(snapshot: Snapshot, volume: Volume, gone: Collection[str]) -> bool:
     """Whether the volume is an anonymous one that its service no longer needs. `gone` has the ids of removed services.
 
     A host that has joined again does not know of these services, and keeps their volumes. Those volumes are not
@@ -58,7 +58,7 @@ def _is_abandoned(snapshot: Snapshot, volume: Volume, gone: Collection[str]) -> 
     owner = owner_of_anonymous(volume.spec.name)
     if not owner:
         return False
-    if _is_fresh(snapshot, owner.service_id):
+    if _has_fresh_label(snapshot, owner.service_id):
         return True
     home = snapshot.nodes.get(volume.home.node_id)
     is_unneeded = (
@@ -87,7 +87,7 @@ def _update_node_lists(
         discarded = sorted(
             name
             for name, owner in volumes[node.id].items()
-            if (node.id, name) in too_many or _is_fresh(snapshot, owner.service_id)
+            if (node.id, name) in too_many or _has_fresh_label(snapshot, owner.service_id)
         )
         old = list(node.removed_services), list(node.discarded), list(node.set_aside)
         if (services[node.id], discarded, entries[node.id]) != old:
@@ -111,6 +111,6 @@ def _removed_services_to_keep(
     return [id_ for id_ in ids if id_ not in forgotten]
 
 
-def _is_fresh(snapshot: Snapshot, service_id: str) -> bool:
+def _has_fresh_label(snapshot: Snapshot, service_id: str) -> bool:
     service = snapshot.services.get(service_id)
     return service is not None and is_fresh_service(service.spec)

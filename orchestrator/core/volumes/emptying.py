@@ -41,9 +41,9 @@ class Replacement:
     was_used: bool  # a task may have written there, whatever the nodes have reported so far
 
     def __str__(self) -> str:
-        return self.sentence("would get")
+        return self.describe("would get")
 
-    def sentence(self, verb: str) -> str:
+    def describe(self, verb: str) -> str:
         kind = "volume" if self.new == volume_of(self.new) else "directory"
         new = f"the empty {kind} {self.new}" if self.new else "an empty anonymous volume"
         if not self.new and self.mount not in self.after.task.container.mounts:
@@ -78,7 +78,9 @@ def replacements(snapshot: Snapshot, found: Iterable[LeftMount]) -> list[Replace
     return [
         each
         for left in found
-        if left.after and left.new and not is_cache(_storage(snapshot, left.old), _storage(snapshot, left.new))
+        if left.after
+        and left.new
+        and not is_cache(_merged_volume_spec(snapshot, left.old), _merged_volume_spec(snapshot, left.new))
         if not is_cache_mount(snapshot, left.old)
         for each in _expand_replacements(snapshot, left, left.after, left.new)
     ]
@@ -110,7 +112,7 @@ def _has_mounted(snapshot: Snapshot, task: Task, mount: Mount) -> bool:
     return revision is not None and any(each.source == mount.source for each in revision.spec.task.container.mounts)
 
 
-def _storage(snapshot: Snapshot, mount: Mount) -> VolumeSpec:
+def _merged_volume_spec(snapshot: Snapshot, mount: Mount) -> VolumeSpec:
     """The volume's spec from the mount, merged with the spec that the managers store for that volume."""
     spec = VolumeSpec()
     spec.MergeFrom(mount.volume.spec)
@@ -125,7 +127,9 @@ def replacements_losing_files(
     """The replacements that would leave a mount without its files.
 
     `empty`: the volumes and subpaths in which the nodes have just found no file."""
-    return [each for each in found if had_files(snapshot, each, empty) and _starts_empty(snapshot, each, empty)]
+    return [
+        each for each in found if had_files(snapshot, each, empty) and _new_volume_starts_empty(snapshot, each, empty)
+    ]
 
 
 def had_files(snapshot: Snapshot, replacement: Replacement, empty: Collection[str]) -> bool:
@@ -133,22 +137,22 @@ def had_files(snapshot: Snapshot, replacement: Replacement, empty: Collection[st
     if mounts.old.type != MOUNT_TYPE_VOLUME:
         services = snapshot.services.named(mounts.before.name)
         return any(each.data.name == name for one in services for each in directories_of_service(snapshot, one))
-    if name in empty or _storage(snapshot, mounts.old).options.get("type") == "tmpfs":
+    if name in empty or _merged_volume_spec(snapshot, mounts.old).options.get("type") == "tmpfs":
         return False
-    return replacement.was_used or _has_contents(snapshot, name)
+    return replacement.was_used or _has_files_anywhere(snapshot, name)
 
 
-def _starts_empty(snapshot: Snapshot, replacement: Replacement, empty: Collection[str]) -> bool:
+def _new_volume_starts_empty(snapshot: Snapshot, replacement: Replacement, empty: Collection[str]) -> bool:
     """Whether the volume that replaces the old one will be empty.
 
     A volume with options is assumed to have files, because they name storage that exists, such as an NFS export. A
     tmpfs is empty, and so is a plugin's volume with a new name."""
-    storage = _storage(snapshot, replacement.mount)
+    storage = _merged_volume_spec(snapshot, replacement.mount)
     if not is_directory(storage):
         is_new = volume_of(replacement.new) != volume_of(replacement.old)
         return (is_new and bool(plugin_of(storage))) or storage.options.get("type") == "tmpfs"
-    return replacement.new in empty or not _has_contents(snapshot, replacement.new)
+    return replacement.new in empty or not _has_files_anywhere(snapshot, replacement.new)
 
 
-def _has_contents(snapshot: Snapshot, place: str) -> bool:
+def _has_files_anywhere(snapshot: Snapshot, place: str) -> bool:
     return any(not each.is_empty for each in candidates(snapshot, volume_of(place)))

@@ -123,11 +123,11 @@ def _fail_over_to_best_copy(snapshot: Snapshot, volume: Volume, found: Sequence[
     """Makes the node with the best copy the volume's primary node. Does nothing if no copy may take over."""
     if copy := successor_copy(snapshot, volume):
         node_ids = (volume.home.node_id, copy.node.id)
-        superseded = [each for each in found if each.node_id in node_ids and _is_replaced(each, volume)]
+        superseded = [each for each in found if each.node_id in node_ids and _is_superseded_by_failover(each, volume)]
         set_primary(snapshot, volume, copy.node.id, now, copy.held.contents_at, given_up=superseded)
 
 
-def _is_replaced(candidate: Candidate, volume: Volume) -> bool:
+def _is_superseded_by_failover(candidate: Candidate, volume: Volume) -> bool:
     """Whether these files are the lost primary node's own volume, or a copy on another node."""
     return candidate.is_own == (candidate.node_id == volume.home.node_id)
 
@@ -164,18 +164,21 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> CompleteCopy | None:
         counted = [each for each in others if each not in ignored]
         return copy.is_reachable and is_current(reported, counted) and (is_behind or not was_passed_over)
 
-    beside, demands = _nodes_of_siblings(snapshot, volume), demands_on(snapshot, volume)
+    beside, demands = _nodes_of_volumes_mounted_with(snapshot, volume), demands_on(snapshot, volume)
     fit = [] if primary.conflict or quorum_using(snapshot, volume) else filter(may_take_over, copies)
 
-    def distance(copy: CompleteCopy) -> tuple[bool, bool, int, bool]:
-        left_out = sum(not _can_join(snapshot, each, volume, copy.node) for each in others_in_set(snapshot, volume))
+    def drawbacks(copy: CompleteCopy) -> tuple[bool, bool, int, bool]:
+        left_out = sum(
+            not _can_fail_over_to_same_node(snapshot, each, volume, copy.node)
+            for each in others_in_set(snapshot, volume)
+        )
         differs = has_difference(snapshot, volume, copy.node)
         return not can_run(copy.node, demands), copy.node.id not in beside, left_out, differs
 
-    return min(fit, key=distance, default=None)
+    return min(fit, key=drawbacks, default=None)
 
 
-def _can_join(snapshot: Snapshot, other: Volume, lost: Volume, node: Node) -> bool:
+def _can_fail_over_to_same_node(snapshot: Snapshot, other: Volume, lost: Volume, node: Node) -> bool:
     """Whether `other`, a volume that fails over together with `lost`, can fail over to the node, or is there already."""
     if other.home.node_id != lost.home.node_id:
         return other.home.node_id == node.id
@@ -183,5 +186,5 @@ def _can_join(snapshot: Snapshot, other: Volume, lost: Volume, node: Node) -> bo
     return has_copy and can_run(node, demands_on(snapshot, other))
 
 
-def _nodes_of_siblings(snapshot: Snapshot, volume: Volume) -> set[str]:
+def _nodes_of_volumes_mounted_with(snapshot: Snapshot, volume: Volume) -> set[str]:
     return {other.home.next_node_id or other.home.node_id for other in sibling_volumes(snapshot, volume)}

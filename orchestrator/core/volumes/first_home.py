@@ -21,14 +21,14 @@ def first_primary(snapshot: Snapshot, volume: Volume) -> str:
     Empty if there is none."""
     found = [each for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
     current = [each for each in found if each.is_own and is_current(each, found)]
-    node_id = _last_user(snapshot, volume)
+    node_id = _node_of_newest_task(snapshot, volume)
     if not found or any(each.node_id == node_id for each in current):
         return node_id
     current = [each for each in current if not each.is_standalone] or current
     return current[0].node_id if len(current) == 1 else ""
 
 
-def _last_user(snapshot: Snapshot, volume: Volume) -> str:
+def _node_of_newest_task(snapshot: Snapshot, volume: Volume) -> str:
     """The id of the node of the newest task that uses the volume. Empty if no task does."""
     users = [
         task

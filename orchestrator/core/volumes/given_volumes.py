@@ -30,7 +30,7 @@ from orchestrator.core.volumes.slots import local_volumes
 MAX_UNREPORTED = 64  # names in a record that the node does not report; the oldest go first
 
 
-def record_of(node: Node) -> GivenVolumes | None:
+def _given_volumes_of(node: Node) -> GivenVolumes | None:
     """The list of the volumes that the managers have assigned to the node.
 
     A ready node without a list gets all that it has reported. For other nodes without one, the result is None."""
@@ -43,7 +43,7 @@ def record_after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolume
     """The new `Node.given`, the list of assigned volumes, after the node's description or state has changed.
 
     None if the node has no list yet, and is not ready."""
-    record, held = record_of(old), _held_volume_names(new)
+    record, held = _given_volumes_of(old), _held_volume_names(new)
     if record is None and not _is_ready(new):
         return None
     names = list(record.names) if record is not None else []
@@ -52,17 +52,17 @@ def record_after_report(snapshot: Snapshot, old: Node, new: Node) -> GivenVolume
         added = _volumes_assigned_to(snapshot, new, added)
     is_complete = not is_cut(new.description)
     removed = _held_volume_names(old) - held if is_complete else set()
-    return _trim_record([name for name in (*names, *sorted(added)) if name not in removed], held)
+    return _without_oldest_unreported([name for name in (*names, *sorted(added)) if name not in removed], held)
 
 
 def give_volumes(snapshot: Snapshot, node_id: str, names: Collection[str]) -> list[Change]:
     """Adds volumes to `Node.given`, so that the managers trust the node's reports of them. These may come later."""
     node = snapshot.nodes.get(node_id)
-    record = None if node is None else record_of(node)
+    record = None if node is None else _given_volumes_of(node)
     if node is None or record is None or not (added := set(names).difference(record.names)):
         return []
     changed = copy_of(node)
-    changed.given.CopyFrom(_trim_record([*record.names, *sorted(added)], _held_volume_names(node)))
+    changed.given.CopyFrom(_without_oldest_unreported([*record.names, *sorted(added)], _held_volume_names(node)))
     return [Update(changed)]
 
 
@@ -114,10 +114,10 @@ def _volumes_assigned_to(snapshot: Snapshot, node: Node, names: set[str]) -> set
     if owners := {name: owner for name in names if (owner := owner_of_anonymous(name))}:
         slots = {(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}
         mounted.update(name for name, owner in owners.items() if (owner.service_id, owner.slot) in slots)
-    return {name for name in names if name in mounted or node.id in _chosen_nodes(snapshot, name)}
+    return {name for name in names if name in mounted or node.id in _nodes_chosen_for_volume(snapshot, name)}
 
 
-def _chosen_nodes(snapshot: Snapshot, name: str) -> set[str]:
+def _nodes_chosen_for_volume(snapshot: Snapshot, name: str) -> set[str]:
     """The ids of the nodes that the managers chose to hold the volume, a copy of it, or its data in a cloned stack."""
     clone = clone_owning(snapshot, name)
     cloned = {each.node_id for each in clone.copy.volumes if each.name == name} if clone is not None else set()
@@ -141,6 +141,6 @@ def _mounted_volume_names(snapshot: Snapshot, node_id: str, tasks: Iterable[Task
                 yield source
 
 
-def _trim_record(names: list[str], held: set[str]) -> GivenVolumes:
+def _without_oldest_unreported(names: list[str], held: set[str]) -> GivenVolumes:
     dropped = set([name for name in names if name not in held][:-MAX_UNREPORTED])
     return GivenVolumes(names=[name for name in names if name not in dropped])

@@ -81,7 +81,7 @@ def groups_of(snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]
         for name in linked:  # the list grows
             if name in seen or not volume_pins_tasks(snapshot, name, (each.spec for each in users.mounts(name))):
                 continue
-            member = _member(snapshot, users, node, name)
+            member = _examine_volume(snapshot, users, node, name)
             if name != first and not any(user.owner in owners and user.node_id == node.id for user in member.users):
                 continue  # the slot has this one elsewhere, or not yet
             if member.is_namesake and reports_no_volume(node, name) and not any(user.is_kept for user in member.users):
@@ -90,7 +90,7 @@ def groups_of(snapshot: Snapshot, users: Users, node: Node, names: Iterable[str]
             members.append(member)
             for owner in sorted({user.owner for user in member.users} - owners):
                 owners.add(owner)
-                linked += users.names_of(*owner)
+                linked += users.volume_names_of_slot(*owner)
         if members:
             yield Group(node, sorted(members, key=lambda each: each.name))
 
@@ -101,25 +101,25 @@ def reports_no_volume(node: Node, name: str) -> bool:
     return is_reporting and not any(contents_reported_by(node, name))
 
 
-def _member(snapshot: Snapshot, users: Users, node: Node, name: str) -> GroupedVolume:
+def _examine_volume(snapshot: Snapshot, users: Users, node: Node, name: str) -> GroupedVolume:
     """Finds the slots that use the node's volume of this name, and any reason why it cannot move."""
     volume = snapshot.volumes.on_node(name, node.id) or Volume()
     is_home = volume.home.node_id == node.id
     if not is_home and is_superseded(snapshot, name, node):
         return GroupedVolume(name, (), control.STAY_CAUSE_SUPERSEDED)
-    is_used_elsewhere = any(user.node_id not in ("", node.id) for user in users.of(name))
-    here = [user for user in users.of(name) if user.node_id == node.id or not is_used_elsewhere]
+    is_used_elsewhere = any(user.node_id not in ("", node.id) for user in users.slots_of_volume(name))
+    here = [user for user in users.slots_of_volume(name) if user.node_id == node.id or not is_used_elsewhere]
     is_namesake = volume.HasField("namesake") or (
-        not is_home and (is_used_elsewhere or (not here and _has_namesakes(snapshot, name, node)))
+        not is_home and (is_used_elsewhere or (not here and _has_unrelated_volumes_elsewhere(snapshot, name, node)))
     )
-    if cause := _cause_in_mounts(snapshot, users, volume, name, node):
+    if cause := _why_volume_cannot_follow_slot(snapshot, users, volume, name, node):
         return GroupedVolume(name, here, cause, is_namesake)
-    if not is_home and (volume.home.node_id or (is_namesake and not _may_move_alone(volume, here))):
+    if not is_home and (volume.home.node_id or (is_namesake and not _may_namesake_move(volume, here))):
         return GroupedVolume(name, here, control.STAY_CAUSE_SHARED_NAME, is_namesake)
-    return GroupedVolume(name, here, _cause_in_use(snapshot, here, volume, name, node), is_namesake)
+    return GroupedVolume(name, here, _why_volume_cannot_move_now(snapshot, here, volume, name, node), is_namesake)
 
 
-def _cause_in_mounts(snapshot: Snapshot, users: Users, volume: Volume, name: str, node: Node) -> Cause:
+def _why_volume_cannot_follow_slot(snapshot: Snapshot, users: Users, volume: Volume, name: str, node: Node) -> Cause:
     """Why the volume cannot move with its slot: each node or task has its own, or its files are gone. Otherwise `MOVES`."""
     mounts = users.mounts(name)
     if any(each.is_global for each in mounts):
@@ -133,13 +133,15 @@ def _cause_in_mounts(snapshot: Snapshot, users: Users, volume: Volume, name: str
     return MOVES
 
 
-def _cause_in_use(snapshot: Snapshot, here: Sequence[User], volume: Volume, name: str, node: Node) -> Cause:
+def _why_volume_cannot_move_now(
+    snapshot: Snapshot, here: Sequence[User], volume: Volume, name: str, node: Node
+) -> Cause:
     """Why the volume cannot move now. `MOVES` if it can.
 
     Its slot may also need a host directory, its files may conflict with others, or a standalone container may use it."""
-    if any(user.is_kept and _has_directory(snapshot, user, node) for user in here):
+    if any(user.is_kept and _has_host_directory_on(snapshot, user, node) for user in here):
         return control.STAY_CAUSE_LINKED
-    if _has_disputed_contents(snapshot, volume, name, node):
+    if _has_untrusted_or_conflicting_files(snapshot, volume, name, node):
         return control.STAY_CAUSE_CONFLICT
     if any(used.name == name and used.in_container for used in node.description.used_volumes):
         return control.STAY_CAUSE_IN_CONTAINER
@@ -148,7 +150,7 @@ def _cause_in_use(snapshot: Snapshot, here: Sequence[User], volume: Volume, name
 
 def is_superseded(snapshot: Snapshot, name: str, node: Node) -> bool:
     """Whether the node's volume is outdated, because a move, failover, promotion or restore has replaced it."""
-    if _was_given_up(snapshot, name, node):
+    if _was_superseded_by_promotion(snapshot, name, node):
         return True
     if not may_conflict(snapshot, name, node.id):
         return False
@@ -160,11 +162,11 @@ def is_superseded(snapshot: Snapshot, name: str, node: Node) -> bool:
         versions.is_left_behind(own.contents)
         or (own.used is not None and own.used.left_behind)
         or any(each.home.node_id != node.id and own.contents.generation < each.home.generation for each in moved)
-        or any(each.is_own and _replaces(each, own) for each in found if each is not own)
+        or any(each.is_own and _supersedes(each, own) for each in found if each is not own)
     )
 
 
-def _was_given_up(snapshot: Snapshot, name: str, node: Node) -> bool:
+def _was_superseded_by_promotion(snapshot: Snapshot, name: str, node: Node) -> bool:
     """Whether a promotion or failover has replaced this node's files of the volume with those of another node.
 
     Only the managers may know that: after `volume promote --empty`, no node reports the new volume until a task has
@@ -179,7 +181,7 @@ def _was_given_up(snapshot: Snapshot, name: str, node: Node) -> bool:
     )
 
 
-def _replaces(new: Candidate, old: Candidate) -> bool:
+def _supersedes(new: Candidate, old: Candidate) -> bool:
     is_earlier = versions.compare(new.contents, old.contents) in (Relation.OLDER, Relation.SUPERSEDED)
     return is_earlier and versions.conflicts_with(old.contents, new.contents)
 
@@ -196,7 +198,7 @@ def has_other_files(snapshot: Snapshot, name: str, node: Node, source: Node) -> 
     return not was_primary and relation not in (Relation.OLDER, Relation.SUPERSEDED)
 
 
-def _has_namesakes(snapshot: Snapshot, name: str, node: Node) -> bool:
+def _has_unrelated_volumes_elsewhere(snapshot: Snapshot, name: str, node: Node) -> bool:
     """Whether tasks have filled unrelated volumes of this name on other nodes."""
     ignored = ignored_nodes(snapshot, name)
     others = (each for each in snapshot.nodes.with_volume(name) if each.id != node.id and each.id not in ignored)
@@ -207,17 +209,17 @@ def _has_namesakes(snapshot: Snapshot, name: str, node: Node) -> bool:
     )
 
 
-def _may_move_alone(declared: Volume, here: Collection[User]) -> bool:
+def _may_namesake_move(declared: Volume, here: Collection[User]) -> bool:
     """Whether a volume whose name other nodes use too may move: it has no primary node, and at most one slot uses it."""
     return not has_primary(declared) and len({user.owner for user in here}) <= 1
 
 
-def _has_directory(snapshot: Snapshot, user: User, node: Node) -> bool:
+def _has_host_directory_on(snapshot: Snapshot, user: User, node: Node) -> bool:
     service = snapshot.services[user.owner[0]]
     return any(each.data.node_id == node.id for each in directories_of(snapshot, placeholder_task(service, user.slot)))
 
 
-def _has_disputed_contents(snapshot: Snapshot, volume: Volume, name: str, node: Node) -> bool:
+def _has_untrusted_or_conflicting_files(snapshot: Snapshot, volume: Volume, name: str, node: Node) -> bool:
     if volume.home.node_id != node.id and node.id in ignored_nodes(snapshot, name):
         return True
     conflict = conflict_on(snapshot, name, node)

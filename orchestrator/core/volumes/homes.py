@@ -57,14 +57,14 @@ MIN_RECENT_SECONDS = 300.0
 MISSING = "is missing on"  # between a volume and a node that is up
 
 
-class _Sources(NamedTuple):
+class _MountedNames(NamedTuple):
     """The names of the volumes that a service mounts."""
 
     plain: set[str]
     templates: set[str]
 
 
-_SOURCES: WeakKeyDictionary[ServiceTable, dict[str, _Sources]] = WeakKeyDictionary()  # by the id of the service
+_SOURCES: WeakKeyDictionary[ServiceTable, dict[str, _MountedNames]] = WeakKeyDictionary()  # by the id of the service
 
 
 @dataclass(frozen=True)
@@ -89,7 +89,7 @@ def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", 
         volume = snapshot.volumes.in_slot(in_slot(mount.source, service, slot), service, slot)
         if volume is not None and has_primary(volume):
             yield volume
-    for name in _anonymous_names(snapshot, service, slot):
+    for name in _anonymous_volume_names(snapshot, service, slot):
         if (
             (volume := snapshot.volumes.by_name(name)) is not None
             and volume.home.node_id
@@ -98,7 +98,7 @@ def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", 
             yield volume
 
 
-def _anonymous_names(snapshot: Snapshot, service: str, slot: int) -> list[str]:
+def _anonymous_volume_names(snapshot: Snapshot, service: str, slot: int) -> list[str]:
     found = snapshot.services.by_name(service) if slot else None
     return [each.name for each in anonymous.required_by_slot(snapshot, found, slot)] if found else []
 
@@ -118,20 +118,20 @@ def uses_volume(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
     spec, name = service.spec, volume.spec.name
     if volume.HasField("namesake"):
         return spec.name in volume.namesake.services
-    if (owner := owner_of_anonymous(name)) and name in _anonymous_names(snapshot, spec.name, owner.slot):
+    if (owner := owner_of_anonymous(name)) and name in _anonymous_volume_names(snapshot, spec.name, owner.slot):
         return True
-    plain, templates = _volume_sources(snapshot, service)
+    plain, templates = _mounted_volume_names(snapshot, service)
     slots = slots_of(snapshot, service) if templates else ()
     return name in plain or any(name == in_slot(each, spec.name, slot) for each in templates for slot in slots)
 
 
-def _volume_sources(snapshot: Snapshot, service: Service) -> _Sources:
+def _mounted_volume_names(snapshot: Snapshot, service: Service) -> _MountedNames:
     """The names of the volumes that the service mounts. Cached, because callers ask once for each volume."""
     known = _SOURCES.setdefault(snapshot.services, {})
     if service.id not in known:
         sources = {mount.source for mount in volume_mounts(service.spec.task)}
         templates = {each for each in sources if "{{" in each}
-        known[service.id] = _Sources(sources - templates, templates)
+        known[service.id] = _MountedNames(sources - templates, templates)
     return known[service.id]
 
 
@@ -331,13 +331,13 @@ def set_primary(
     )
     is_copy = not keeps_own and (contents_at is None or contents_at.ToNanoseconds())
     if is_copy:
-        primary.comparison.CopyFrom(_last_comparison(snapshot.nodes[node_id], volume))
+        primary.comparison.CopyFrom(_last_checksum_comparison(snapshot.nodes[node_id], volume))
     volume.home.CopyFrom(primary)
     if contents_at is not None:
         note_rewind(volume, primary.contents_at)
 
 
-def _last_comparison(node: Node, volume: Volume) -> CopyComparison:
+def _last_checksum_comparison(node: Node, volume: Volume) -> CopyComparison:
     """The result of the last checksum comparison of the node's copy, cut to a bounded size.
 
     The managers must store it, because the node stops reporting it when its copy becomes the volume."""

@@ -25,10 +25,10 @@ def remember_directories(snapshot: Snapshot, service_ids: Iterable[str]) -> Iter
     Call this before the reaper deletes a removed service from the store."""
     changed = filter(None, map(snapshot.services.get, service_ids))
     if snapshot.cluster is None or not any(
-        (each.removing or each.slot_data) and _may_have_binding_directories(each) for each in changed
+        (each.removing or each.slot_data) and _may_be_pinned_by_directory(each) for each in changed
     ):
         return
-    if (left := _current_left_directories(snapshot)) != list(snapshot.cluster.left_directories):
+    if (left := _unclaimed_directories(snapshot)) != list(snapshot.cluster.left_directories):
         cluster = copy_of(snapshot.cluster)
         del cluster.left_directories[:]
         cluster.left_directories.extend(left)
@@ -40,8 +40,8 @@ def inherited_directories(snapshot: Snapshot, service: Service) -> list[SlotData
 
     A directory is left out if its node was removed after the old service, so the new service does not wait for that node."""
     left = (
-        [each for each in _current_left_directories(snapshot) if binds_slot(service, each.data)]
-        if _may_have_binding_directories(service)
+        [each for each in _unclaimed_directories(snapshot) if binds_slot(service, each.data)]
+        if _may_be_pinned_by_directory(service)
         else []
     )
     names = [each.service_name for each in left if each.stack and each.stack == _stack_of(service)]
@@ -52,33 +52,37 @@ def inherited_directories(snapshot: Snapshot, service: Service) -> list[SlotData
     return [each for each in found if each.hostname or each.node_id in snapshot.nodes]
 
 
-def _current_left_directories(snapshot: Snapshot) -> list[LeftDirectory]:
+def _unclaimed_directories(snapshot: Snapshot) -> list[LeftDirectory]:
     """The host directories of removed services, and of those being removed, that no other service has taken over."""
-    left = {_key(each): each for each in (snapshot.cluster or Cluster()).left_directories}
+    left = {_directory_key(each): each for each in (snapshot.cluster or Cluster()).left_directories}
     if not left and not snapshot.services.being_removed():
         return []
     passed_on: set[tuple[str, int, str, str]] = set()
-    for service in sorted(filter(_may_have_binding_directories, snapshot.services), key=lambda each: each.id):
+    for service in sorted(filter(_may_be_pinned_by_directory, snapshot.services), key=lambda each: each.id):
         stack = _stack_of(service)
         if not service.removing:
-            passed_on.update((stack or service.spec.name, *_place(each)) for each in service.slot_data)
+            passed_on.update((stack or service.spec.name, *_slot_path_and_node(each)) for each in service.slot_data)
             continue
         for data in filter(partial(binds_slot, service), data_of_service(snapshot, service)):
             new = LeftDirectory(service_id=service.id, service_name=service.spec.name, stack=stack, data=data)
             new.data.ClearField("task_id")
             new.data.ClearField("past_tasks")
             # A stored entry reappears when the reaper has taken the task that overruled it.
-            if data.task_id or left.get(_key(new), LeftDirectory()).service_id != service.id:
-                left[_key(new)] = new
-    kept = (each for each in left.values() if (each.stack or each.service_name, *_place(each.data)) not in passed_on)
+            if data.task_id or left.get(_directory_key(new), LeftDirectory()).service_id != service.id:
+                left[_directory_key(new)] = new
+    kept = (
+        each
+        for each in left.values()
+        if (each.stack or each.service_name, *_slot_path_and_node(each.data)) not in passed_on
+    )
     return list(kept)[-MAX_LEFT:]
 
 
-def _key(left: LeftDirectory) -> tuple[str, int, str]:
+def _directory_key(left: LeftDirectory) -> tuple[str, int, str]:
     return left.service_name, left.data.slot, left.data.name
 
 
-def _place(data: SlotData) -> tuple[int, str, str]:
+def _slot_path_and_node(data: SlotData) -> tuple[int, str, str]:
     return data.slot, data.name, data.node_id
 
 
@@ -86,6 +90,6 @@ def _stack_of(service: Service) -> str:
     return service.spec.labels.get(STACK_LABEL, "")
 
 
-def _may_have_binding_directories(service: Service) -> bool:
+def _may_be_pinned_by_directory(service: Service) -> bool:
     is_replicated = mode_name(service.spec) == "replicated" and not service.spec.task.HasField("one_off")
     return is_replicated and bool(data_mounts(service))

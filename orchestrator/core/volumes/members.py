@@ -44,7 +44,7 @@ def group_of(snapshot: Snapshot, spec: ServiceSpec) -> list[ServiceSpec]:
 
 def quorum_using(snapshot: Snapshot, volume: Volume) -> Quorum | None:
     """The quorum (`swarm.quorum`) of the service that writes to the volume. None unless it has several members."""
-    quorums = (quorum_of(service.spec) for service, _ in _writers(snapshot, volume))
+    quorums = (quorum_of(service.spec) for service, _ in _slots_writing_to(snapshot, volume))
     return next((each for each in quorums if each and len(members_of(snapshot, each)) > 1), None)
 
 
@@ -69,7 +69,7 @@ def volumes_by_quorum(snapshot: Snapshot) -> dict[Quorum, set[str]]:
 
 def member_using(snapshot: Snapshot, volume: Volume) -> MemberSlot | None:
     """The slot that writes to the volume, if it is a cluster's member that should stay apart from the others."""
-    for service, slot in _writers(snapshot, volume):
+    for service, slot in _slots_writing_to(snapshot, volume):
         if cluster := earlier_role_of(snapshot, service).cluster:
             return MemberSlot(cluster, service.spec.name, slot)
         if peers := peers_of(snapshot, service):
@@ -79,10 +79,10 @@ def member_using(snapshot: Snapshot, volume: Volume) -> MemberSlot | None:
 
 def may_be_member(snapshot: Snapshot, volume: Volume) -> bool:
     """Whether a service that writes to the volume is a cluster's member, by its label `swarm.quorum` or by a guess."""
-    return any(group_of(snapshot, service.spec) for service, _ in _writers(snapshot, volume))
+    return any(group_of(snapshot, service.spec) for service, _ in _slots_writing_to(snapshot, volume))
 
 
-def _writers(snapshot: Snapshot, volume: Volume) -> Iterator[tuple[Service, int]]:
+def _slots_writing_to(snapshot: Snapshot, volume: Volume) -> Iterator[tuple[Service, int]]:
     for service in users_of(snapshot, volume):
         slots = slots_of(snapshot, service)
         yield from ((service, slot) for slot in slots if volume.spec.name in _written_volume_names(service.spec, slot))

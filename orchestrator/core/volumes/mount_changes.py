@@ -26,7 +26,7 @@ def check_declared_options(snapshot: Snapshot, new: ServiceSpec, old: ServiceSpe
 
 def check_kept_options(old: ServiceSpec, new: ServiceSpec) -> None:
     """Raises InvalidArgument if a mount loses the options of its volume. Tasks on other nodes would get an empty one."""
-    if name := next(_without_options(old, new), ""):
+    if name := next(_volumes_losing_options(old, new), ""):
         raise InvalidArgument(
             f'volume "{name}" would keep its options on nodes that have it, and be empty on others; '
             "repeat its volume-opt, or choose another name"
@@ -40,11 +40,11 @@ def mount_warnings(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
     for mount in volume_mounts(old.task):
         if (name := mount.source) in kept and differences(kept[name], mount.volume.spec):
             yield f"the volume {name} gets other options, which nodes that have it cannot apply; choose another name"
-    for name in _without_options(old, new):  # only a rollback gets here
+    for name in _volumes_losing_options(old, new):  # only a rollback gets here
         yield f"the volume {name} keeps its options on nodes that have it, and is empty on others"
 
 
-def _without_options(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
+def _volumes_losing_options(old: ServiceSpec, new: ServiceSpec) -> Iterator[str]:
     kept = {mount.source: mount.volume.spec for mount in volume_mounts(new.task)}
     for mount in volume_mounts(old.task):
         name, before = mount.source, mount.volume.spec

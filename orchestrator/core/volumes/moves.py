@@ -30,7 +30,7 @@ def begin_group_move(
         if known is not None and (known.home.node_id or not member.is_namesake):
             volume = copy_of(known)
         else:
-            volume = _new_object(users, group, member, ids())
+            volume = _new_volume_object(users, group, member, ids())
         if not volume.home.node_id:
             set_primary(snapshot, volume, group.node.id, now, keeps_own=True)
         give_up_move(volume.home)
@@ -40,7 +40,7 @@ def begin_group_move(
         yield volume
 
 
-def _new_object(users: Users, group: Group, member: GroupedVolume, id_: str) -> Volume:
+def _new_volume_object(users: Users, group: Group, member: GroupedVolume, id_: str) -> Volume:
     labels = users.labels(member.name)
     volume = Volume(id=id_, spec=VolumeSpec(name=member.name, driver=DRIVER, labels=labels), model=VolumeSpec())
     if member.is_namesake:

@@ -68,7 +68,10 @@ def data_of_node(snapshot: Snapshot, node: Node) -> list[NodeData]:
     """The data that would be lost with this node, sorted by name.
 
     Caches and empty volumes are left out, and so are unused volumes whose writes another node's volume has in full."""
-    found = {each.name: each for each in (*_volumes_and_directories(snapshot, node), *_remnants(snapshot, node))}
+    found = {
+        each.name: each
+        for each in (*_volumes_and_directories(snapshot, node), *_last_remains_of_lost_volumes(snapshot, node))
+    }
     return [found[name] for name in sorted(found)]
 
 
@@ -93,7 +96,7 @@ def _volumes_and_directories(snapshot: Snapshot, node: Node) -> Iterator[NodeDat
         if each.cause == control.STAY_CAUSE_MISSING or has_no_files(snapshot, node, each.name):
             continue
         services = sorted(using.get(each.name, ())) if each.cause == control.STAY_CAUSE_GLOBAL else each.services
-        if services or not _is_contained(snapshot, each.name, node):
+        if services or not _are_all_writes_on_another_node(snapshot, each.name, node):
             volume = snapshot.volumes.on_node(each.name, node.id)
             is_elsewhere = (
                 volume is not None and volume.home.node_id == node.id and _survives_loss_of_node(snapshot, volume, node)
@@ -101,7 +104,7 @@ def _volumes_and_directories(snapshot: Snapshot, node: Node) -> Iterator[NodeDat
             yield NodeData(each.name or UNREPORTED, node.id, services, each.cause, is_elsewhere)
 
 
-def _is_contained(snapshot: Snapshot, name: str, node: Node) -> bool:
+def _are_all_writes_on_another_node(snapshot: Snapshot, name: str, node: Node) -> bool:
     """Whether another node's volume has all writes of this node's, as after a move, or after its host has rejoined."""
     found = candidates(snapshot, name, also=node.id)
     own = contents_on_node(found, node.id, own=True)
@@ -126,7 +129,7 @@ def _survives_loss_of_node(snapshot: Snapshot, volume: Volume, node: Node) -> bo
     return bool(volume.spec.backups.target) and volume.backup.HasField("contents_at") and not is_on_host
 
 
-def _remnants(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
+def _last_remains_of_lost_volumes(snapshot: Snapshot, node: Node) -> Iterator[NodeData]:
     for volume in snapshot.table(kinds.VOLUME):
         if volume.home.node_id and (
             volume.home.node_id not in snapshot.nodes or is_missing_on_primary(snapshot, volume)

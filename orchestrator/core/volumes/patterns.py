@@ -45,15 +45,15 @@ def follows_pattern(volume: Volume) -> bool:
 def apply_patterns(snapshot: Snapshot, new_id: Callable[[], str]) -> list[Change]:
     """Declares the volumes that match a pattern, and updates those whose pattern has changed."""
     users, changes = Users(snapshot), list[Change]()
-    for name, pattern in _outdated_volumes(snapshot):
+    for name, pattern in _volumes_lacking_pattern_settings(snapshot):
         stored = snapshot.volumes.by_name(name)
-        if not (stored and stored.home.node_id) and not _has_one_home(snapshot, users, name):
+        if not (stored and stored.home.node_id) and not _is_used_on_one_node_only(snapshot, users, name):
             continue
         if pattern.backups.target and _is_on_unassigned_worker(snapshot, name):
             continue  # its node would get the secret of all backups
         if pattern.copies.HasField("failover") and any(quorum_of(each.service.spec) for each in users.mounts(name)):
             continue  # a member must not return to older data
-        volume = _with_settings(stored or Volume(spec=VolumeSpec(name=name, driver=DRIVER)), pattern)
+        volume = _with_pattern_settings(stored or Volume(spec=VolumeSpec(name=name, driver=DRIVER)), pattern)
         with suppress(FailedPrecondition, InUse, InvalidArgument, NotFound):  # a user could not declare that either
             check_volume_spec(volume.spec)
             check_declaration(snapshot, volume.spec)
@@ -64,7 +64,7 @@ def apply_patterns(snapshot: Snapshot, new_id: Callable[[], str]) -> list[Change
     return changes
 
 
-def _outdated_volumes(snapshot: Snapshot) -> Iterator[tuple[str, VolumeSpec]]:
+def _volumes_lacking_pattern_settings(snapshot: Snapshot) -> Iterator[tuple[str, VolumeSpec]]:
     """The volumes that lack the settings of their pattern. A less precise pattern never replaces one that was removed."""
     if not len(snapshot.table(kinds.VOLUME_PATTERN)):
         return
@@ -78,7 +78,7 @@ def _outdated_volumes(snapshot: Snapshot) -> Iterator[tuple[str, VolumeSpec]]:
             yield name, pattern
 
 
-def _has_one_home(snapshot: Snapshot, users: Users, name: str) -> bool:
+def _is_used_on_one_node_only(snapshot: Snapshot, users: Users, name: str) -> bool:
     """Whether one node has the files, and no service has or wants a volume of this name on another."""
     holders = {each.node_id for each in candidates(snapshot, name) if each.is_own and not each.is_empty}
     if len(holders) != 1 or snapshot.volumes.namesakes(name):
@@ -86,7 +86,7 @@ def _has_one_home(snapshot: Snapshot, users: Users, name: str) -> bool:
     for each in users.mounts(name):
         if each.is_global or not binds(each.spec) or (not each.slot and asks_to_spread(each.service.spec)):
             return False
-    return {user.node_id for user in users.of(name)} <= {*holders, "", RELEASED}
+    return {user.node_id for user in users.slots_of_volume(name)} <= {*holders, "", RELEASED}
 
 
 def _is_on_unassigned_worker(snapshot: Snapshot, name: str) -> bool:
@@ -95,7 +95,7 @@ def _is_on_unassigned_worker(snapshot: Snapshot, name: str) -> bool:
     return any(each.node_id in workers and not each.is_empty for each in candidates(snapshot, name))
 
 
-def _with_settings(volume: Volume, pattern: VolumeSpec) -> Volume:
+def _with_pattern_settings(volume: Volume, pattern: VolumeSpec) -> Volume:
     changed = copy_of(volume)
     spec = changed.spec
     for key in volume.model.labels:

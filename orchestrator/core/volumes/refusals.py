@@ -28,7 +28,9 @@ def why_not_leave(snapshot: Snapshot, node: Node, empty: Collection[str] = ()) -
     """Why the node must not leave: it has data that no other node has.
 
     `empty`: the volumes that have no files now, although tasks use them."""
-    return _refusal(snapshot, node, [each for each in data_only_on(snapshot, node) if each.name not in empty])
+    return _describe_data_at_risk(
+        snapshot, node, [each for each in data_only_on(snapshot, node) if each.name not in empty]
+    )
 
 
 def why_not_remove(snapshot: Snapshot, node: Node) -> str:
@@ -41,12 +43,14 @@ def why_not_replace(snapshot: Snapshot, node: Node) -> str:
 
     The replacement drains a node that is up, so only data that a drain can never move prevents it."""
     if node.status.state != NODE_STATE_DOWN:
-        return _refusal(snapshot, node, [each for each in data_only_on(snapshot, node) if each.cause in _NEVER_MOVES])
+        return _describe_data_at_risk(
+            snapshot, node, [each for each in data_only_on(snapshot, node) if each.cause in _NEVER_MOVES]
+        )
     refusal = why_not_leave(snapshot, node)
     return refusal and f"{refusal}. If its host is lost, `{swarmctl('status')}` says how to continue without this data"
 
 
-def _refusal(snapshot: Snapshot, node: Node, found: Sequence[NodeData]) -> str:
+def _describe_data_at_risk(snapshot: Snapshot, node: Node, found: Sequence[NodeData]) -> str:
     if not found:
         return ""
     ways = []

@@ -34,13 +34,13 @@ from orchestrator.core.volumes.users import Users
 
 def remember_data(snapshot: Snapshot, node: Node, now: float) -> list[Change]:
     """The changes that record which volumes and directories a node had. Commit them with the node's removal."""
-    volumes = list(_remember_volumes(snapshot, node, now))
+    volumes = list(_record_volumes(snapshot, node, now))
     after = snapshot.with_changes(volumes) if volumes else snapshot
     services = (each for each in snapshot.services if not each.removing)
-    return [*volumes, *(change for each in services for change in _remember_slots(after, each, node))]
+    return [*volumes, *(change for each in services for change in _record_slot_data(after, each, node))]
 
 
-def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Change]:
+def _record_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Change]:
     primary_here = {
         volume.spec.name for volume in snapshot.volumes.with_primary(node.id) if not volume.HasField("namesake")
     }
@@ -49,7 +49,7 @@ def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Ch
         volume, found = copy_of(volume_named(snapshot, name)), candidates(snapshot, name)
         own = contents_on_node(found, node.id, own=True)
         if name not in primary_here:
-            if volume.home.node_id or own is None or not _would_contents_be_missed(snapshot, volume, node, own, found):
+            if volume.home.node_id or own is None or not _would_files_be_missed(snapshot, volume, node, own, found):
                 continue
             set_primary(snapshot, volume, node.id, now, keeps_own=True)
         removed = RemovedHome(hostname=node.description.hostname, contents=own.contents if own else None)
@@ -65,7 +65,7 @@ def _remember_volumes(snapshot: Snapshot, node: Node, now: float) -> Iterator[Ch
             yield Create(volume)
 
 
-def _would_contents_be_missed(
+def _would_files_be_missed(
     snapshot: Snapshot, volume: Volume, node: Node, own: Candidate, found: list[Candidate]
 ) -> bool:
     """Whether the removed node has the files that every task with this volume needs, also tasks of future services."""
@@ -91,7 +91,7 @@ def forget_primary(volume: Volume) -> None:
         volume.home.CopyFrom(VolumeHome(generation=generation, supersedes=terms))
 
 
-def _remember_slots(snapshot: Snapshot, service: Service, node: Node) -> Iterator[Change]:
+def _record_slot_data(snapshot: Snapshot, service: Service, node: Node) -> Iterator[Change]:
     """Stores in `Service.slot_data` which data the service's slots have on the node that is being removed.
 
     It skips volumes with a primary node, because `Volume.home` records those."""

@@ -73,13 +73,15 @@ def arrivals(snapshot: Snapshot, users: Users) -> list[Arrival]:
     moving = (volume for volume in snapshot.volumes if volume.home.next_node_id)
     for volume in sorted(moving, key=lambda each: (stops_tasks(each.home), each.id)):
         home = volume.home
-        for need in needs_of(snapshot, (user for user in users.of(volume.spec.name) if user.node_id == home.node_id)):
+        for need in needs_of(
+            snapshot, (user for user in users.slots_of_volume(volume.spec.name) if user.node_id == home.node_id)
+        ):
             found[home.next_node_id, need.owner] = Arrival(home.next_node_id, need, stops_tasks(home))
-    found |= {(each.node_id, each.need.owner): each for each in _arrivals_awaiting_placement(snapshot)}
+    found |= {(each.node_id, each.need.owner): each for each in _incoming_slots_awaiting_placement(snapshot)}
     return [found[key] for key in sorted(found)]
 
 
-def _arrivals_awaiting_placement(snapshot: Snapshot) -> Iterator[Arrival]:
+def _incoming_slots_awaiting_placement(snapshot: Snapshot) -> Iterator[Arrival]:
     for task in snapshot.tasks.unplaced():
         last = last_placed(snapshot, task) if task.slot and not task.partner_id and is_live(task) else None
         if last is None or holds_node_resources(last) or (pod := pod_revision_of(snapshot, task)) is None:
@@ -105,40 +107,40 @@ class Rooms:
         """Why the node lacks room for these tasks together. Empty if they fit. The text follows the node's name."""
         if not needs:
             return ""
-        found = _copy_tally(self._tally(node))
+        found = _copy_tally(self._resource_use_of(node))
         if not any(has_low_priority(self._snapshot, need.task.service_name) for need in needs):
-            self._release_low_priority(found)
+            self._free_low_priority_devices(found)
         for need in needs:
-            if not self._is_counted(node, need):
+            if not self._is_already_reserved(node, need):
                 refusals = Refusals()
                 if reason := need.demand.dynamic_refusal(found, need.task, refusals):
                     return f'{explain_one(reason, refusals, need.demand)} for service "{need.task.service_name}"'
-                _reserve(found, need)
+                _reserve_resources(found, need)
         return ""
 
-    def promise(self, node: Node, needs: Iterable[Need]) -> None:
+    def reserve(self, node: Node, needs: Iterable[Need]) -> None:
         """Reserves the node's resources for tasks that will move there."""
         for need in needs:
-            found = self._tally(node)
-            if not self._is_counted(node, need):
+            found = self._resource_use_of(node)
+            if not self._is_already_reserved(node, need):
                 self._counted.add((node.id, need.owner))
-                _reserve(found, need)
+                _reserve_resources(found, need)
 
     @cached_property
-    def _arrivals(self) -> list[Arrival]:
+    def _incoming_slots(self) -> list[Arrival]:
         return [each for each in arrivals(self._snapshot, self._users) if each.has_stopped or not self._only_stopped]
 
-    def _tally(self, node: Node) -> NodeTally:
+    def _resource_use_of(self, node: Node) -> NodeTally:
         if node.id not in self._tallies:
             self._tallies[node.id] = tally_node(self._snapshot, node)
-            self.promise(node, (each.need for each in self._arrivals if each.node_id == node.id))
+            self.reserve(node, (each.need for each in self._incoming_slots if each.node_id == node.id))
         return self._tallies[node.id]
 
-    def _is_counted(self, node: Node, need: Need) -> bool:
+    def _is_already_reserved(self, node: Node, need: Need) -> bool:
         there = (task for task in tasks_of_slot(self._snapshot, need.task) if task.node_id == node.id)
         return (node.id, need.owner) in self._counted or any(map(holds_node_resources, there))
 
-    def _release_low_priority(self, found: NodeTally) -> None:
+    def _free_low_priority_devices(self, found: NodeTally) -> None:
         """Frees the devices of low-priority tasks in `found`, because the scheduler would stop these tasks."""
         for task in self._snapshot.tasks.with_ports_or_generic_resources(found.node.id):
             if has_low_priority(self._snapshot, task.service_name):
@@ -158,7 +160,7 @@ def _copy_tally(found: NodeTally) -> NodeTally:
     )
 
 
-def _reserve(found: NodeTally, need: Need) -> None:
+def _reserve_resources(found: NodeTally, need: Need) -> None:
     task, wanted = copy(need.task), need.demand.resources
     task.ClearField("resources")
     task.resources.extend(found.choose(wanted) or ())

@@ -20,7 +20,7 @@ from orchestrator.core.volumes.homes import others_in_set, report_of, slots_of
 from orchestrator.core.volumes.members import group_of, quorum_using
 
 
-def _mounts(snapshot: Snapshot) -> Iterator[tuple[Service, int, str, Mount]]:
+def _local_data_mounts(snapshot: Snapshot) -> Iterator[tuple[Service, int, str, Mount]]:
     """The mounts of local volumes that are no caches, each with its service, its slot and the volume's name."""
     for service in snapshot.services:
         for mount in () if service.removing else volume_mounts(service.spec.task):
@@ -33,7 +33,7 @@ def _mounts(snapshot: Snapshot) -> Iterator[tuple[Service, int, str, Mount]]:
 def _related_volumes(snapshot: Snapshot) -> Mapping[str, frozenset[str]]:
     """For the name of each volume, the names of all volumes whose data must match it, including itself."""
     used: defaultdict[object, set[str]] = defaultdict(set)
-    for service, slot, name, _ in _mounts(snapshot):
+    for service, slot, name, _ in _local_data_mounts(snapshot):
         used[service.spec.labels.get(STACK_LABEL) or (service.id, slot)].add(name)
     related: dict[str, frozenset[str]] = {}
     for names in used.values():
@@ -77,7 +77,7 @@ def volumes_with_later_writes(snapshot: Snapshot, name: str, rewind: Rewind) -> 
     `rewind` gives that period. The result is sorted by name. Each value is the time of the last such write, in seconds
     since the epoch. The volumes of other replicas and cluster members are left out, because their program synchronizes
     them itself."""
-    to, mounts = seconds_of(rewind.to), list(_mounts(snapshot))
+    to, mounts = seconds_of(rewind.to), list(_local_data_mounts(snapshot))
     own = {(service.id, slot) for service, slot, used, _ in mounts if used == name}
     specs = [snapshot.services[service_id].spec for service_id, _ in own]
     users = {each.name for spec in specs for each in (spec, *group_of(snapshot, spec))}

@@ -43,18 +43,20 @@ class SetAside:
         # A task's last status may name a volume before its node reports it.
         names = {name for name, each in old.items() if self._now < seconds_of(each.since) + anonymous.REPORT_DELAY}
         for removing in self._snapshot.services.being_removed():
-            names.update(self._of(removing).entries_on(node.id))
+            names.update(self._volumes_of_service(removing).entries_on(node.id))
         found = []
         for name in sorted(names.union(volumes) - self._mounted):
             owner = owner_of_anonymous(name)
             assert owner is not None
             service = self._snapshot.services.get(owner.service_id)
-            known = self._of(service) if service is not None else None
-            if owner.service_id in removed or (known is not None and known.is_set_aside(name, owner, old)):
-                found.append(self._entry(name, old.get(name), known.entries_on(node.id).get(name) if known else None))
+            known = self._volumes_of_service(service) if service is not None else None
+            if owner.service_id in removed or (known is not None and known.is_kept_for_rollback(name, owner, old)):
+                found.append(
+                    self._merge_entries(name, old.get(name), known.entries_on(node.id).get(name) if known else None)
+                )
         return found
 
-    def _entry(self, name: str, old: SetAsideVolume | None, new: SetAsideVolume | None) -> SetAsideVolume:
+    def _merge_entries(self, name: str, old: SetAsideVolume | None, new: SetAsideVolume | None) -> SetAsideVolume:
         if old is not None and new is not None and (old.service_name or old.task_index > new.task_index):
             new = None  # the reaper has taken tasks since
         entry = deepcopy(new or old or SetAsideVolume(volume=AnonymousVolume(name=name)))
@@ -62,7 +64,7 @@ class SetAside:
         entry.since.CopyFrom(old.since if old is not None and is_same else timestamp(self._now))
         return entry
 
-    def _of(self, service: Service) -> _ServiceVolumes:
+    def _volumes_of_service(self, service: Service) -> _ServiceVolumes:
         if service.id not in self._services:
             self._services[service.id] = _ServiceVolumes(self._snapshot, service)
         return self._services[service.id]
@@ -74,38 +76,38 @@ class _ServiceVolumes:
     def __init__(self, snapshot: Snapshot, service: Service) -> None:
         self._snapshot, self._service = snapshot, service
 
-    def is_set_aside(self, name: str, owner: AnonymousOwner, old: Collection[str]) -> bool:
+    def is_kept_for_rollback(self, name: str, owner: AnonymousOwner, old: Collection[str]) -> bool:
         """Whether a volume of this existing service is unused, and stays only for a rollback.
 
         `old` has the names that are in the node's list so far."""
         if not keeps_anonymous_volumes(self._service.spec):
             return False
         original = name.rpartition(".")[0] if is_superseded_volume(name) and not owner.has_image_files else name
-        if original in self._in_use:
+        if original in self._names_in_use:
             return False
-        if original in self._named:
-            return original in self._not_passed_on
+        if original in self._names_in_task_statuses:
+            return original in self._names_not_inherited
         return owner.has_image_files or name in old or original in old
 
     def entries_on(self, node_id: str) -> _Entries:
-        return self._entries.get(node_id, {})
+        return self._entries_by_node.get(node_id, {})
 
     @cached_property
-    def _named(self) -> set[str]:
+    def _names_in_task_statuses(self) -> set[str]:
         tasks = self._snapshot.tasks.of_service(self._service.id)
         return {each.name for task in tasks for each in anonymous.volumes_with_data(task)}
 
     @cached_property
-    def _in_use(self) -> set[str]:
+    def _names_in_use(self) -> set[str]:
         tasks = (task for task in self._snapshot.tasks.of_service(self._service.id) if not is_ended(task))
         return {each.name for task in tasks for each in (*anonymous.volumes_with_data(task), *task.inherited)}
 
     @cached_property
-    def _not_passed_on(self) -> set[str]:
+    def _names_not_inherited(self) -> set[str]:
         return set(anonymous.names_not_inherited(self._snapshot, self._service))
 
     @cached_property
-    def _entries(self) -> Mapping[str, _Entries]:
+    def _entries_by_node(self) -> Mapping[str, _Entries]:
         """A list entry for each anonymous volume that a task names, grouped by the id of the node that has the volume."""
         snapshot, service = self._snapshot, self._service
         last: dict[str, tuple[str, SetAsideVolume]] = {}
@@ -113,7 +115,7 @@ class _ServiceVolumes:
             holder = anonymous.task_holding_data(tasks) if service.removing else None
             for task in sorted(tasks, key=lambda each: each is holder):
                 # A task that was only prepared does not make its volumes newer.
-                index = _rank(task, tasks) if anonymous.has_used_volumes(task) else 0
+                index = _last_write_order(task, tasks) if anonymous.has_used_volumes(task) else 0
                 for volume in _volumes_left_by(task):
                     if not index and volume.name in last:
                         continue
@@ -130,7 +132,7 @@ class _ServiceVolumes:
         return found
 
 
-def _rank(task: Task, slot: Sequence[Task]) -> int:
+def _last_write_order(task: Task, slot: Sequence[Task]) -> int:
     """Orders the tasks of a slot by their last write. Usually this is the Raft log index of the task's creation.
 
     If the task kept running after newer ones were stopped, it ranks above them, because it wrote last."""
@@ -148,7 +150,7 @@ def _volumes_left_by(task: Task) -> Iterator[AnonymousVolume]:
             yield AnonymousVolume(target=each.target, name=each.set_aside_name, has_image_files=True)
 
 
-class _Candidate(NamedTuple):
+class _RemovableVolume(NamedTuple):
     """An unused volume that is kept for a rollback, and may be removed early. Sorts from the oldest to the newest."""
 
     task_index: int
@@ -163,7 +165,7 @@ def surplus_volumes(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVol
     Each slot keeps only the largest and the newest volume of each path. `lists` has the entries of each node. Only a
     node that has run the slot can displace another node's volume. A volume stays while its size is not known, while the
     tasks of a removed service stop, and while it moves."""
-    series: defaultdict[str, list[_Candidate]] = defaultdict(list)
+    series: defaultdict[str, list[_RemovableVolume]] = defaultdict(list)
     for node_id, entries in lists.items():
         sizes = {each.name: each.size_bytes for each in snapshot.nodes[node_id].description.used_volumes}
         for each in entries:
@@ -173,7 +175,9 @@ def surplus_volumes(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVol
             is_busy = (service is not None and service.removing) or snapshot.volumes.by_name(name) is not None
             if not is_busy and node_id not in snapshot.nodes.ids_with_unassigned_volume(name):
                 index = 0 if owner.has_image_files else each.task_index  # such a name has the time of its last write
-                series[_series_key(node_id, name, owner)].append(_Candidate(index, name, node_id, sizes.get(name, 0)))
+                series[_slot_and_path_key(node_id, name, owner)].append(
+                    _RemovableVolume(index, name, node_id, sizes.get(name, 0))
+                )
     found: set[tuple[str, str]] = set()
     for volumes in series.values():
         kept = max(volumes), max(volumes, key=lambda each: (each.size, each))
@@ -181,7 +185,7 @@ def surplus_volumes(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVol
     return found
 
 
-def _series_key(node_id: str, name: str, owner: AnonymousOwner) -> str:
+def _slot_and_path_key(node_id: str, name: str, owner: AnonymousOwner) -> str:
     """A key that the anonymous volumes of one slot and path share. For a global service, the node replaces the slot."""
     stem = (name.rpartition(".")[0] if is_superseded_volume(name) else name).rpartition("-")[0]
     return f"{stem} {owner.has_image_files} {owner.slot or node_id}"

@@ -41,11 +41,11 @@ def shared_volumes(snapshot: Snapshot, spec: TaskSpec) -> Iterator[Mount]:
     for mount in volume_mounts(spec):
         specs = mount.volume.spec, volume_named(snapshot, mount.source).spec
         is_local = is_directory(*specs) or any(each.options.get("type") in _IN_MEMORY for each in specs)
-        if not (mount.read_only or _is_private(mount) or is_local) and holds_data(mount, *specs):
+        if not (mount.read_only or _is_per_node_or_task(mount) or is_local) and holds_data(mount, *specs):
             yield mount
 
 
-def _is_private(mount: Mount) -> bool:
+def _is_per_node_or_task(mount: Mount) -> bool:
     """Whether each node or task gets storage of its own from the mount.
 
     Options that name the slot take precedence over placeholders in the volume's name."""
@@ -68,7 +68,7 @@ def has_choice_of_nodes(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> 
     return any(islice(allowed_nodes(snapshot, service_id, spec), 1, None))
 
 
-def may_still_write(snapshot: Snapshot, task: Task) -> bool:
+def _may_still_write(snapshot: Snapshot, task: Task) -> bool:
     """Whether the task may still write to shared storage, because its node does not answer and no lease stops it.
 
     False if a successor has run with that storage already, because waiting would then protect nothing."""
@@ -77,19 +77,19 @@ def may_still_write(snapshot: Snapshot, task: Task) -> bool:
         return False
     if task.status.state < TASK_STATE_ASSIGNED or is_confirmed_stopped(task):
         return False
-    ran = filter(has_run, _later_tasks(snapshot, task))
+    ran = filter(has_run, _later_tasks_of_slot(snapshot, task))
     return not any(_may_share_storage(snapshot, task, each) for each in ran) and bool(shared_storage_of(snapshot, task))
 
 
 def holds_up_successor(snapshot: Snapshot, task: Task) -> bool:
     """Whether the task may still write to storage that the next task of its slot needs."""
-    if not may_still_write(snapshot, task):
+    if not _may_still_write(snapshot, task):
         return False
-    wanted = list(filter(is_wanted, _later_tasks(snapshot, task)))
+    wanted = list(filter(is_wanted, _later_tasks_of_slot(snapshot, task)))
     return not wanted or _may_share_storage(snapshot, task, wanted[-1])
 
 
-def _later_tasks(snapshot: Snapshot, task: Task) -> Iterator[Task]:
+def _later_tasks_of_slot(snapshot: Snapshot, task: Task) -> Iterator[Task]:
     return (each for each in tasks_of_slot(snapshot, task) if each.meta.created_index > task.meta.created_index)
 
 
@@ -116,7 +116,7 @@ def why_waits_for_old_writer(snapshot: Snapshot, task: Task, spec: TaskSpec) -> 
         if old.lease:
             return Waiting(f"waits until the lease of the old task that writes to {storage} has expired")
         if any(node.id != old.node_id for node in allowed_nodes(snapshot, task.service_id, spec)):
-            return _waits_for_removal(snapshot.nodes[old.node_id], storage)
+            return _status_for_unreachable_writer(snapshot.nodes[old.node_id], storage)
     return None
 
 
@@ -125,12 +125,12 @@ def _earlier_writers(snapshot: Snapshot, task: Task) -> Iterator[Task]:
 
     These are tasks of the same slot. Before the slot's first start, the tasks of removed services are included too."""
     slot = tasks_of_slot(snapshot, task)
-    yield from (old for old in slot if may_still_write(snapshot, old))
+    yield from (old for old in slot if _may_still_write(snapshot, old))
     for service_id in () if any(map(has_run, slot)) else sorted(snapshot.tasks.service_ids()):
         service = snapshot.services.get(service_id)
         if service is None or service.removing:
             removed = sorted(snapshot.tasks.of_service(service_id), key=lambda old: old.id)
-            yield from (old for old in removed if may_hold_lease(old) or may_still_write(snapshot, old))
+            yield from (old for old in removed if may_hold_lease(old) or _may_still_write(snapshot, old))
 
 
 def shared_storage_of(snapshot: Snapshot, task: Task) -> set[str]:
@@ -143,6 +143,6 @@ def shared_storage_of(snapshot: Snapshot, task: Task) -> set[str]:
     return paths | {in_slot(mount.source, task.service_name, task.slot) for mount in mounts}
 
 
-def _waits_for_removal(node: Node, storage: str) -> Waiting:
+def _status_for_unreachable_writer(node: Node, storage: str) -> Waiting:
     problem = f"its old task may still write to {storage} on {node_name(node)}, which is down"
     return awaits_data(Remedy.KIND_OLD_WRITER, SlotData(name=storage, node_id=node.id), problem)

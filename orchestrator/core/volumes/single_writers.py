@@ -76,11 +76,11 @@ def check_regained_volumes(snapshot: Snapshot, service: types.Service, restored:
 
 def writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec) -> list[str]:
     """Warns if `spec` lets two tasks write to a volume at once, unless the spec `before` did so already."""
-    known = set(_warnings(snapshot, before))
-    return [warning for warning in _warnings(snapshot, spec) if warning not in known]
+    known = set(_second_writer_warnings(snapshot, before))
+    return [warning for warning in _second_writer_warnings(snapshot, spec) if warning not in known]
 
 
-def _warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[str]:
+def _second_writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[str]:
     for mount in _writable_mounts(spec):
         volume = volume_named(snapshot, mount.source)
         plugin = plugin_of(mount.volume.spec) or plugin_of(volume.spec)

@@ -163,17 +163,17 @@ def is_used_by_other_slot(snapshot: Snapshot, task: Task, source: str, node_id: 
     return False
 
 
-def has_data_on(snapshot: Snapshot, task: Task, spec: TaskSpec, primary: SlotNode) -> bool:
+def has_data_on(snapshot: Snapshot, task: Task, spec: TaskSpec, slot_node: SlotNode) -> bool:
     """Whether the slot has files on that node which it would lack elsewhere.
 
     A node that is down may have files that it never reported."""
-    node = snapshot.nodes[primary.node_id]
-    if primary.data is None:
+    node = snapshot.nodes[slot_node.node_id]
+    if slot_node.data is None:
         return False
     if node.status.state != NODE_STATE_READY or any(directories_of(snapshot, task)):
         return True
     known = [each for each in volumes_of(snapshot, task, spec) if each.node_id == node.id]
-    names = {primary.volume, *(each.name for each in known)}
+    names = {slot_node.volume, *(each.name for each in known)}
     return not all(each.task_id for each in known) or not all(has_no_files(snapshot, node, name) for name in names)
 
 
@@ -182,7 +182,7 @@ def has_no_files(snapshot: Snapshot, node: Node, name: str) -> bool:
     used = next((each for each in node.description.used_volumes if each.name == name), None)
     if used is None or not used.empty:
         return False
-    return not _may_have_written(snapshot, node, name, seconds_of(used.used_at))
+    return not _may_have_been_written_since(snapshot, node, name, seconds_of(used.used_at))
 
 
 def is_unused(snapshot: Snapshot, volume: Volume) -> bool:
@@ -192,10 +192,10 @@ def is_unused(snapshot: Snapshot, volume: Volume) -> bool:
     if node is None or home.filled or not home.HasField("contents_at") or home.contents_at.ToNanoseconds():
         return False
     was_restored = name in node.given.names  # the node's report may be on its way
-    return not was_restored and not _may_have_written(snapshot, node, name, 0.0)
+    return not was_restored and not _may_have_been_written_since(snapshot, node, name, 0.0)
 
 
-def _may_have_written(snapshot: Snapshot, node: Node, name: str, since: float) -> bool:
+def _may_have_been_written_since(snapshot: Snapshot, node: Node, name: str, since: float) -> bool:
     for task in snapshot.tasks.on_node(node.id):
         is_active = task.status.state >= TASK_STATE_ASSIGNED and not is_confirmed_stopped(task)
         may_have_written = is_active or seconds_of(task.status.running_since) > since

@@ -45,41 +45,47 @@ class DataPlace:
 
 def places_of(snapshot: Snapshot, name: str) -> list[DataPlace]:
     """The numbered slots that have a volume of this name on some node, or wait for it there."""
-    return _places_by_volume(snapshot, [name])[name]
+    return _locations_by_volume(snapshot, [name])[name]
 
 
 def places_of_service(snapshot: Snapshot, service: Service, names: Collection[str]) -> Iterator[DataPlace]:
     """The slots of the service that have one of these volumes on some node, or wait for it there."""
-    return _places(snapshot, service, set(names).__contains__)
+    return _volume_locations_of_service(snapshot, service, set(names).__contains__)
 
 
 def stranded_nodes_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, set[str]]:
     """For each volume, the ids of the nodes where a slot has it but cannot run. Cached, as each waiting task asks."""
     known = _STRANDED_ON.setdefault(snapshot, {})
-    for name, places in _places_by_volume(snapshot, [each for each in names if each not in known]).items():
+    for name, places in _locations_by_volume(snapshot, [each for each in names if each not in known]).items():
         known[name] = {each.data.node_id for each in places if is_stranded(snapshot, each)}
     return {name: known[name] for name in names}
 
 
-def _places_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, list[DataPlace]]:
+def _locations_by_volume(snapshot: Snapshot, names: Collection[str]) -> dict[str, list[DataPlace]]:
     """For each of these volumes, the slots that have it and their nodes. The mounts of a service are read only once."""
     found: dict[str, list[DataPlace]] = {name: [] for name in names}
     services = {each.id: each for name in names for each in possible_users(snapshot, name)}
     for service in services.values():
-        for place in _places(snapshot, service, found.__contains__):
+        for place in _volume_locations_of_service(snapshot, service, found.__contains__):
             found[place.data.name].append(place)
     return found
 
 
 def stranded_volumes(snapshot: Snapshot) -> set[str]:
     """The names of the volumes whose slots cannot run on the node that has them."""
-    places = (each for service in snapshot.services for each in _places(snapshot, service, lambda _: True))
+    places = (
+        each
+        for service in snapshot.services
+        for each in _volume_locations_of_service(snapshot, service, lambda _: True)
+    )
     return {each.data.name for each in places if is_stranded(snapshot, each)}
 
 
-def _places(snapshot: Snapshot, service: Service, is_asked: Callable[[str], bool]) -> Iterator[DataPlace]:
-    yield from (each for each in _anonymous_places(snapshot, service) if is_asked(each.data.name))
-    spec = TaskSpec() if service.removing else _with_sidecars(snapshot, service)
+def _volume_locations_of_service(
+    snapshot: Snapshot, service: Service, is_asked: Callable[[str], bool]
+) -> Iterator[DataPlace]:
+    yield from (each for each in _anonymous_volume_locations(snapshot, service) if is_asked(each.data.name))
+    spec = TaskSpec() if service.removing else _task_spec_with_sidecars(snapshot, service)
     sources = [each for each in local_volumes(snapshot, spec, with_fresh=False) if "{{" in each or is_asked(each)]
     for slot in slot_numbers(snapshot, service) if sources else ():
         if names := list(filter(is_asked, (in_slot(each, service.spec.name, slot) for each in sorted(sources)))):
@@ -89,13 +95,13 @@ def _places(snapshot: Snapshot, service: Service, is_asked: Callable[[str], bool
             )
 
 
-def _anonymous_places(snapshot: Snapshot, service: Service) -> Iterator[DataPlace]:
+def _anonymous_volume_locations(snapshot: Snapshot, service: Service) -> Iterator[DataPlace]:
     for each in () if service.removing else anonymous.required_by_service(snapshot, service):
         if slot := each.holder.slot:
             yield DataPlace(service, SlotData(slot=slot, name=each.name, node_id=each.node_id))
 
 
-def _with_sidecars(snapshot: Snapshot, service: Service) -> TaskSpec:
+def _task_spec_with_sidecars(snapshot: Snapshot, service: Service) -> TaskSpec:
     sidecars = [snapshot.revisions[each.revision_id] for each in sidecars_of(snapshot, service.id)]
     return (
         merged_pod_revision(snapshot.revisions[service.revision_id], sidecars).spec.task
@@ -141,13 +147,13 @@ def stranded_places(snapshot: Snapshot, places: Sequence[DataPlace]) -> list[Dat
     """The `places` whose nodes are down or removed.
 
     If there are none, the result has those whose slots cannot run on their node for another reason."""
-    lost = [each for each in places if _is_lost(snapshot, each)]
+    lost = [each for each in places if _is_node_down_or_removed(snapshot, each)]
     return lost or [each for each in places if is_stranded(snapshot, each)]
 
 
 def is_stranded(snapshot: Snapshot, place: DataPlace) -> bool:
     """Whether the slot cannot run on the node with its data, so that its task waits, or its next task would."""
-    if _is_lost(snapshot, place):
+    if _is_node_down_or_removed(snapshot, place):
         return True
     service = main_of(snapshot, place.service.id) or place.service
     live = [task for task in tasks_of_slot(snapshot, placeholder_task(service, place.data.slot)) if is_live(task)]
@@ -160,6 +166,6 @@ def is_stranded(snapshot: Snapshot, place: DataPlace) -> bool:
     return is_kept_off and (not live or any(task.node_id != node.id for task in live))
 
 
-def _is_lost(snapshot: Snapshot, place: DataPlace) -> bool:
+def _is_node_down_or_removed(snapshot: Snapshot, place: DataPlace) -> bool:
     node = snapshot.nodes.get(place.data.node_id)
     return node is None or node.status.state == NODE_STATE_DOWN

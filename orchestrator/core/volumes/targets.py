@@ -23,11 +23,11 @@ class Targets:
 
     def eligible_nodes(self) -> Iterator[Node]:
         """The other nodes that can run the group's tasks if they have room."""
-        return filter(self.is_able, self._snapshot.nodes)
+        return filter(self.is_eligible, self._snapshot.nodes)
 
-    def suits(self, node: Node) -> bool:
+    def is_valid_target(self, node: Node) -> bool:
         """Whether the group may move to the node."""
-        return self.is_able(node) and not self.taken_name(node) and not self.why_full(node)
+        return self.is_eligible(node) and not self.conflicting_volume_name(node) and not self.why_full(node)
 
     def why_full(self, node: Node) -> str:
         """Why the node has no room for the group's tasks. Empty if it has."""
@@ -37,12 +37,14 @@ class Targets:
     def needs(self) -> list[Need]:
         return needs_of(self._snapshot, self._group.users)
 
-    def taken_name(self, node: Node) -> str:
+    def conflicting_volume_name(self, node: Node) -> str:
         """The name of a volume in the group under which the node has, or is about to get, unrelated files. Or empty."""
         snapshot, source = self._snapshot, self._group.node
         for each in self._group.members:
             others = (other.home for other in snapshot.volumes.namesakes(each.name) if other.home.node_id != source.id)
-            is_used = each.is_namesake and any(user.node_id == node.id for user in self._users.of(each.name))
+            is_used = each.is_namesake and any(
+                user.node_id == node.id for user in self._users.slots_of_volume(each.name)
+            )
             is_promised = any(node.id in (home.node_id, home.next_node_id) for home in others)
             if is_used or is_promised or has_other_files(snapshot, each.name, node, source):
                 return each.name
@@ -58,16 +60,16 @@ class Targets:
     def _demands(self) -> list[Demand]:
         return [demand_on(self._snapshot, service) for service in self._group.services]
 
-    def is_able(self, node: Node) -> bool:
+    def is_eligible(self, node: Node) -> bool:
         """Whether the node is available, and the placement rules of the group's services allow it.
 
         Free resources are not checked."""
         is_open = node.spec.availability != AVAILABILITY_PAUSE and not node.description.shutting_down
         if node.id == self._group.node.id or not (is_open and can_receive(node) and can_run(node, self._demands)):
             return False
-        return not any(self._is_full(service, node.id) for service in self._group.services)
+        return not any(self._has_max_replicas(service, node.id) for service in self._group.services)
 
-    def _is_full(self, service: Service, node_id: str) -> bool:
+    def _has_max_replicas(self, service: Service, node_id: str) -> bool:
         """Whether the service has its maximum of replicas on the node, with those whose volumes move there."""
         snapshot, own = self._snapshot, {volume.id for volume in self.volumes}
         if not (limit := service.spec.task.placement.max_replicas_per_node):

@@ -21,7 +21,7 @@ def mounts_volume(task: types.TaskSpec, name: str) -> bool:
     return any(mount.source == name for mount in volume_mounts(task))
 
 
-def _volumes_of(task: types.Task, spec: types.ServiceSpec, snapshot: Snapshot) -> set[str]:
+def _mounted_volume_names(task: types.Task, spec: types.ServiceSpec, snapshot: Snapshot) -> set[str]:
     """The names of the volumes that a task mounts, with all placeholders filled in. Empty if the task has no node."""
     node = snapshot.nodes.get(task.node_id)
     if node is None or not (mounts := volume_mounts(spec.task)):
@@ -43,7 +43,7 @@ def tasks_using(snapshot: Snapshot, node_id: str = "") -> Mapping[tuple[str, str
         spec = spec_with_volumes(task.revision_id)
         if (spec is not None or task.status.anonymous_volumes) and not is_ended(task):
             names = {each.name for each in volumes_with_data(task) if not each.is_unused}
-            for name in names if spec is None else names | _volumes_of(task, spec, snapshot):
+            for name in names if spec is None else names | _mounted_volume_names(task, spec, snapshot):
                 found.setdefault((task.node_id, name), []).append(task)
     return found
 
@@ -58,7 +58,7 @@ def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
         sources = {mount.source for mount in volume_mounts(service.spec.task)}
         if any("{{" in source for source in sources):
             sources.update(
-                *(_volumes_of(task, service.spec, snapshot) for task in snapshot.tasks.of_service(service.id))
+                *(_mounted_volume_names(task, service.spec, snapshot) for task in snapshot.tasks.of_service(service.id))
             )
         for name in sources:
             found[name].add(service.spec.name)

@@ -62,7 +62,7 @@ class _SlotLocations:
         return {each.name: each.node_id or RELEASED for each in volumes_of(self.snapshot, self.task, self.spec)}
 
     @cached_property
-    def primary(self) -> SlotNode | None:
+    def slot_node(self) -> SlotNode | None:
         """The node with the slot's data, or else the node where the slot ran last."""
         return find_slot_node(self.snapshot, self.task, self.spec)
 
@@ -77,7 +77,7 @@ class Users:
         self._data: dict[tuple[str, str], _SlotLocations] = {}  # by the ids of the task and the service
 
     def mounts(self, name: str) -> Sequence[MountedVolume]:
-        return self._mounts.get(name, ())
+        return self._mounts_by_volume.get(name, ())
 
     def labels(self, name: str) -> Mapping[str, str]:
         """The labels that a task would give the volume. They come from its spec, because nodes report no labels."""
@@ -91,43 +91,48 @@ class Users:
         node = self._snapshot.nodes.get(task.node_id) or Node()
         return expanded_labels(mounted.spec.labels, values_of(task, mounted.service.spec, node.description))
 
-    def names_of(self, service_id: str, slot: int) -> list[str]:
+    def volume_names_of_slot(self, service_id: str, slot: int) -> list[str]:
         """The sorted names of the volumes that a slot uses, with those of its sidecars."""
-        return sorted({*self._by_owner.get((service_id, 0), ()), *self._by_owner.get((service_id, slot), ())})
+        return sorted(
+            {
+                *self._volume_names_by_slot.get((service_id, 0), ()),
+                *self._volume_names_by_slot.get((service_id, slot), ()),
+            }
+        )
 
-    def of(self, name: str) -> Sequence[User]:
+    def slots_of_volume(self, name: str) -> Sequence[User]:
         """The slots that use a volume of this name, on any node. Global services have no slots."""
         if name not in self._users:
             mounts = {(each.service.id, each.slot): each for each in self.mounts(name) if not each.is_global}
-            self._users[name] = [user for _, each in sorted(mounts.items()) for user in self._slots(each, name)]
+            self._users[name] = [user for _, each in sorted(mounts.items()) for user in self._slots_using(each, name)]
         return self._users[name]
 
-    def place(self, name: str, owner: Owner) -> str:
+    def node_id_of_volume(self, name: str, owner: Owner) -> str:
         """The id of the node on which one slot has the volume (`User.node_id`)."""
         if name not in self._places:
-            self._places[name] = {user.owner: user.node_id for user in self.of(name)}
+            self._places[name] = {user.owner: user.node_id for user in self.slots_of_volume(name)}
         return self._places[name].get(owner, "")
 
     @cached_property
-    def _mounts(self) -> Mapping[str, Sequence[MountedVolume]]:
+    def _mounts_by_volume(self) -> Mapping[str, Sequence[MountedVolume]]:
         found = defaultdict(list)
         for service in self._snapshot.services:
-            for name, mounted in () if service.removing else self._mounted_by(service):
+            for name, mounted in () if service.removing else self._volumes_mounted_by(service):
                 found[name].append(mounted)
         return found
 
     @cached_property
-    def _by_owner(self) -> Mapping[Owner, Sequence[str]]:
+    def _volume_names_by_slot(self) -> Mapping[Owner, Sequence[str]]:
         found = defaultdict(list)
-        for name, mounts in self._mounts.items():
+        for name, mounts in self._mounts_by_volume.items():
             for each in mounts:
-                found[self._owner(each.service, each.slot)].append(name)
+                found[self._main_service_and_slot(each.service, each.slot)].append(name)
         return found
 
-    def _owner(self, service: Service, slot: int) -> Owner:
+    def _main_service_and_slot(self, service: Service, slot: int) -> Owner:
         return (main_of(self._snapshot, service.id) or service).id, slot
 
-    def _mounted_by(self, service: Service) -> Iterator[tuple[str, MountedVolume]]:
+    def _volumes_mounted_by(self, service: Service) -> Iterator[tuple[str, MountedVolume]]:
         for each in anonymous.required_by_service(self._snapshot, service):
             yield each.name, MountedVolume(service, VolumeSpec(), each.holder.slot)
         for mount in volume_mounts(service.spec.task):
@@ -138,11 +143,11 @@ class Users:
                 name = in_slot(mount.source, service.spec.name, task.slot)
                 if "{{" not in name:
                     yield name, MountedVolume(service, mount.volume.spec, task.slot)
-                elif node := self._snapshot.nodes.get(self._node_of(task, service, name)):
+                elif node := self._snapshot.nodes.get(self._node_with_volume(task, service, name)):
                     name = expanded(name, values_of(task, service.spec, node.description))
                     yield name, MountedVolume(service, mount.volume.spec, task.slot, follows_slot=False)
 
-    def _slots(self, mounted: MountedVolume, name: str) -> Iterator[User]:
+    def _slots_using(self, mounted: MountedVolume, name: str) -> Iterator[User]:
         service = mounted.service
         slots = sorted(self._snapshot.tasks.slots(service.id), key=lambda each: each[1][-1].meta.created_index)
         last = {tasks[-1].slot: tasks for _, tasks in slots}  # of a job, those of its last run
@@ -152,12 +157,12 @@ class Users:
             if mounted.slot in (0, slot):
                 has_task = any(map(is_live, tasks))
                 is_kept = has_task or (is_replicated and (is_paused or any(map(is_wanted, tasks))))
-                node_id = self._node_of(tasks[-1], service, name)
-                yield User(service, slot, self._owner(service, slot), node_id, has_task, is_kept)
+                node_id = self._node_with_volume(tasks[-1], service, name)
+                yield User(service, slot, self._main_service_and_slot(service, slot), node_id, has_task, is_kept)
         if not last:
-            yield User(service, 1, self._owner(service, 1), "", is_live=False, is_kept=False)
+            yield User(service, 1, self._main_service_and_slot(service, 1), "", is_live=False, is_kept=False)
 
-    def _node_after_drain(self, task: Task, service: Service, name: str, primary: SlotNode) -> str:
+    def _node_after_drain(self, task: Task, service: Service, name: str, slot_node: SlotNode) -> str:
         """The id of the node to which a drain moved the volume, although the slot's host directory stayed behind.
 
         A drain can do that while no service uses the volume. The result is empty unless the node is certain: the
@@ -171,9 +176,9 @@ class Users:
         free = [
             node_id for node_id in holders - bound if not is_used_by_other_slot(self._snapshot, task, name, node_id)
         ]
-        return free[0] if len(free) == 1 and primary.node_id not in holders and not task.node_id else ""
+        return free[0] if len(free) == 1 and slot_node.node_id not in holders and not task.node_id else ""
 
-    def _node_of(self, task: Task, service: Service, name: str) -> str:
+    def _node_with_volume(self, task: Task, service: Service, name: str) -> str:
         volume = self._snapshot.volumes.in_slot(name, service.spec.name, task.slot)
         if volume is not None and volume.home.node_id:
             return volume.home.node_id
@@ -184,7 +189,7 @@ class Users:
         data = self._data.setdefault((task.id, service.id), _SlotLocations(self._snapshot, task, service.spec.task))
         if name in data.nodes:
             return data.nodes[name]
-        slot_node = data.primary
+        slot_node = data.slot_node
         if slot_node is None or not slot_node.volume:
             stray = self._node_after_drain(task, service, name, slot_node) if slot_node and slot_node.directory else ""
             return stray or (task.node_id if is_live(task) and not task.status.cause else "")

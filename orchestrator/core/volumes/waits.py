@@ -86,9 +86,9 @@ def status_for_location(snapshot: Snapshot, spec: TaskSpec, location: Location, 
     """Builds the status of a task whose data is on a node that cannot run it. `why` follows the node's name in it."""
     match location.data:
         case Volume() as volume:
-            return _waits_for_primary(snapshot, volume, why)
+            return _status_for_unusable_primary(snapshot, volume, why)
         case InheritedVolume() as inherited:
-            return _waits_for_anonymous(snapshot, inherited, why)
+            return _status_for_anonymous_volume(snapshot, inherited, why)
         case SlotData() as data:
             return status_for_slot_data(snapshot, data, why)
     if (node := snapshot.nodes.get(location.node_id)) is None:
@@ -109,23 +109,23 @@ def status_for_slot_data(snapshot: Snapshot, data: SlotData, why: str) -> Waitin
     return awaits_data(Remedy.KIND_NODE_UNUSABLE, data, problem, cause)
 
 
-def _waits_for_primary(snapshot: Snapshot, volume: Volume, why: str) -> Waiting:
+def _status_for_unusable_primary(snapshot: Snapshot, volume: Volume, why: str) -> Waiting:
     home, node = volume.home, snapshot.nodes.get(volume.home.node_id)
     if node is not None and node.status.state == NODE_STATE_READY and home.next_node_id:
-        return _waits_for_move(snapshot, volume)
+        return _status_for_moving_volume(snapshot, volume)
     where = home.removed.hostname or snapshot.nodes.name_of(home.node_id)
     fails_over = volume.spec.copies.HasField("failover") and copies_of(snapshot, volume) and not home.conflict
     continues = home.promoted_node_id or (fails_over and not quorum_using(snapshot, volume))
     cause = Remedy.CAUSE_REMOVED_NODE if node is None and not continues else Remedy.CAUSE_UNSPECIFIED
     problem = f"its volume {volume.spec.name} is on {where}, which {why}"
-    return awaits_data(Remedy.KIND_NODE_UNUSABLE, _on_primary(volume), problem, cause)
+    return awaits_data(Remedy.KIND_NODE_UNUSABLE, _location_on_primary(volume), problem, cause)
 
 
-def _on_primary(volume: Volume) -> SlotData:
+def _location_on_primary(volume: Volume) -> SlotData:
     return SlotData(name=volume.spec.name, node_id=volume.home.node_id)
 
 
-def _waits_for_anonymous(snapshot: Snapshot, each: InheritedVolume, why: str) -> Waiting:
+def _status_for_anonymous_volume(snapshot: Snapshot, each: InheritedVolume, why: str) -> Waiting:
     node = snapshot.nodes[each.node_id]
     if node.status.state == NODE_STATE_READY and not node.description.shutting_down:
         return status_for_slot_data(snapshot, SlotData(name=each.name, node_id=node.id), why)
@@ -139,7 +139,7 @@ def why_waits_for_removed_node(snapshot: Snapshot, task: Task, spec: TaskSpec) -
     """The status of a task whose slot has data on a node that was removed. None if it has none."""
     volumes = list(volumes_with_primary(snapshot, spec, task.service_name, task.slot))
     if lost := next((each for each in volumes if each.home.node_id and each.home.node_id not in snapshot.nodes), None):
-        return _waits_for_primary(snapshot, lost, REMOVED)
+        return _status_for_unusable_primary(snapshot, lost, REMOVED)
     with_home = {each.spec.name for each in volumes if each.home.node_id}
     plain = (each for each in volumes_of(snapshot, task, spec) if each.name not in with_home)
     for data in (*plain, *(each.data for each in directories_of(snapshot, task))):
@@ -182,7 +182,7 @@ def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> Waiting | No
             and (problem := describe_undecided_contents(snapshot, volume))
         ):
             problem = f"its volume {volume.spec.name} {problem}"
-            return awaits_data(Remedy.KIND_CONFLICT, _on_primary(volume), problem, Remedy.CAUSE_CHOICE)
+            return awaits_data(Remedy.KIND_CONFLICT, _location_on_primary(volume), problem, Remedy.CAUSE_CHOICE)
     return None
 
 
@@ -200,39 +200,41 @@ def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]
     """Why the task cannot start on the primary node of its volumes, whatever the state of that node. None if it can."""
     if gone := next((volume for volume in volumes if is_missing_on_primary(snapshot, volume)), None):
         reason = f"its volume {gone.spec.name} {describe_loss(snapshot, gone)}"
-        return awaits_data(Remedy.KIND_FILES_MISSING, _on_primary(gone), reason)
+        return awaits_data(Remedy.KIND_FILES_MISSING, _location_on_primary(gone), reason)
     primaries = {volume.home.node_id: volume.spec.name for volume in volumes}
     where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in primaries.items()]
     if len(primaries) > 1:
-        return _why_apart(snapshot, volumes, where)
+        return _status_for_volumes_on_different_nodes(snapshot, volumes, where)
     if primaries and task.node_id and task.node_id not in primaries:
         message = f"no suitable node: it belongs to another node than its volume ({where[0]})"
         return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
     moving = next((volume for volume in volumes if volume.home.next_node_id), None)
     if moving is not None and stops_service(moving.home, task.service_id):
-        return _waits_for_move(snapshot, moving)
+        return _status_for_moving_volume(snapshot, moving)
     return None
 
 
-def _waits_for_move(snapshot: Snapshot, volume: Volume) -> Waiting:
+def _status_for_moving_volume(snapshot: Snapshot, volume: Volume) -> Waiting:
     target = snapshot.nodes.name_of(volume.home.next_node_id)
     return Waiting(f"waits for its volume {volume.spec.name}, which moves to {target}")
 
 
-def _why_apart(snapshot: Snapshot, volumes: Sequence[Volume], where: Sequence[str]) -> Waiting:
+def _status_for_volumes_on_different_nodes(
+    snapshot: Snapshot, volumes: Sequence[Volume], where: Sequence[str]
+) -> Waiting:
     """The status of a task whose volumes have different primary nodes.
 
     A lost or conflicting volume is named first, because such a volume cannot move."""
     if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
         reason = f"its volume {lost.spec.name} {describe_loss(snapshot, lost)}"
-        return awaits_data(Remedy.KIND_NODE_UNUSABLE, _on_primary(lost), reason)
+        return awaits_data(Remedy.KIND_NODE_UNUSABLE, _location_on_primary(lost), reason)
     for volume in volumes:
         if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
             return status_for_conflict(snapshot, volume.spec.name, conflict)
     if moving := next((volume for volume in volumes if volume.home.next_node_id), None):
-        return _waits_for_move(snapshot, moving)
+        return _status_for_moving_volume(snapshot, moving)
     reason = f"its volumes are on different nodes ({', '.join(where)})"
-    return awaits_data(Remedy.KIND_VOLUMES_APART, _on_primary(volumes[0]), reason)
+    return awaits_data(Remedy.KIND_VOLUMES_APART, _location_on_primary(volumes[0]), reason)
 
 
 def status_for_split_data(snapshot: Snapshot, name: str, holder: Node, here: Node) -> Waiting:

@@ -26,7 +26,7 @@ def volume_names(task: TaskSpec, service: str, slot: int) -> set[str]:
     return {in_slot(mount.source, service, slot) for mount in volume_mounts(task)}
 
 
-def _data_of(spec: TaskSpec, task: Task, *, is_database: bool) -> set[str]:
+def _volumes_and_host_paths(spec: TaskSpec, task: Task, *, is_database: bool) -> set[str]:
     """The task's named volumes, and the paths that it writes to on its host."""
     return volume_names(spec, task.service_name, task.slot) | written_paths(
         ServiceSpec(task=spec), is_database=is_database
@@ -39,33 +39,37 @@ class OldWriters:
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
 
-    def why_wait(self, task: Task, spec: TaskSpec) -> str:
+    def why_task_must_wait(self, task: Task, spec: TaskSpec) -> str:
         """Why the task must wait for an old task that uses the same data. Empty if it need not wait.
 
         A task that is only being prepared ignores the old tasks of its own slot, because it starts only after they have
         stopped."""
-        names = _data_of(spec, task, is_database=task.role == DATA_ROLE_DATABASE)
+        names = _volumes_and_host_paths(spec, task, is_database=task.role == DATA_ROLE_DATABASE)
         in_its_slot = self._snapshot.tasks.in_slot(task.service_id, slot_key(task))
-        own = self._stopping(in_its_slot) if names and task.desired_state == TASK_STATE_RUNNING else ()
+        own = self._stopping_tasks_with_data(in_its_slot) if names and task.desired_state == TASK_STATE_RUNNING else ()
         if names:
-            for old, used in (*own, *self._of_removed_services):
+            for old, used in (*own, *self._stopping_tasks_of_removed_services):
                 if names & used:
                     return f"waits for its old task on {self._snapshot.nodes.name_of(old.node_id)} to stop"
         return ""
 
     @cached_property
-    def _of_removed_services(self) -> Sequence[tuple[Task, set[str]]]:
+    def _stopping_tasks_of_removed_services(self) -> Sequence[tuple[Task, set[str]]]:
         snapshot = self._snapshot
         kept = {service.id for service in snapshot.services if not service.removing}
         removed = sorted(set(snapshot.tasks.service_ids()) - kept)
-        return [each for id_ in removed for each in self._stopping(snapshot.tasks.of_service(id_), removed=True)]
+        return [
+            each
+            for id_ in removed
+            for each in self._stopping_tasks_with_data(snapshot.tasks.of_service(id_), removed=True)
+        ]
 
-    def _stopping(self, tasks: Iterable[Task], *, removed: bool = False) -> list[tuple[Task, set[str]]]:
+    def _stopping_tasks_with_data(self, tasks: Iterable[Task], *, removed: bool = False) -> list[tuple[Task, set[str]]]:
         found = []
         for task in sorted(tasks, key=lambda task: task.id):
             node, revision = self._snapshot.nodes.get(task.node_id), self._snapshot.revisions.get(task.revision_id)
             may_run = task.status.state >= TASK_STATE_ASSIGNED and not is_confirmed_stopped(task)
             is_up = node is not None and node.status.state == NODE_STATE_READY
             if may_run and is_up and revision is not None and (removed or not is_wanted(task)):
-                found.append((task, _data_of(revision.spec.task, task, is_database=True)))
+                found.append((task, _volumes_and_host_paths(revision.spec.task, task, is_database=True)))
         return found

@@ -310,7 +310,7 @@ def test_the_tasks_of_databases_lose_last_and_those_of_teams_need_a_limit(
         for key in ("db", "web", "worker"):
             each = copy_of(world.service(key))
             each.spec.task.limits.memory_bytes = limit
-            found += [key] * DataSettings(world.snapshot, each).applied_to(types.Task(slot=1)).is_database
+            found += [key] * DataSettings(world.snapshot, each).add_settings_to(types.Task(slot=1)).is_database
         return found
 
     assert databases() == ["db"]
@@ -612,7 +612,7 @@ def test_stacks_with_data_under_lost_managers_and_nodes(seed: int, monkeypatch: 
 def test_a_conversion_has_a_deadline(world: DataWorld) -> None:
     db = copy_of(world.service("db"))
     db.spec.task.container.image = "db:2"
-    new = DataSettings(world.snapshot, db).applied_to(types.Task(service_id=db.id, slot=1))
+    new = DataSettings(world.snapshot, db).add_settings_to(types.Task(service_id=db.id, slot=1))
     assert new.HasField("upgrade") and new.expected.has_deadline
 
 

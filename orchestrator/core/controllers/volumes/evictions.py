@@ -159,7 +159,7 @@ class Evictions:
                 is_unused(snapshot, each) or has_no_files(snapshot, node, each.spec.name) for each in volumes
             )
             if is_resting and is_empty and _may_move_for_slot(group, owner):
-                roomy = filter(Targets(snapshot, self._users, group, self._rooms).suits, snapshot.nodes)
+                roomy = filter(Targets(snapshot, self._users, group, self._rooms).is_valid_target, snapshot.nodes)
                 self._try_begin_move(group, min(roomy, key=lambda each: each.id, default=None))
 
     def _drain_node(self, node: Node) -> None:
@@ -240,14 +240,16 @@ class Evictions:
         for group in groups:
             if group.node is not anchor:
                 anchor = anchor or best_target_node(self.snapshot, self._users, group, self._rooms)
-                suits = anchor is not None and Targets(self.snapshot, self._users, group, self._rooms).suits(anchor)
+                suits = anchor is not None and Targets(self.snapshot, self._users, group, self._rooms).is_valid_target(
+                    anchor
+                )
                 self._try_begin_move(group, anchor if suits else None)
 
     def _volume_names_by_node(self, owner: Owner) -> Mapping[str, Sequence[str]]:
         """The names of a slot's volumes, by the node that has them."""
         places: dict[str, list[str]] = {}
-        for name in self._users.names_of(*owner):
-            if node_id := self._users.place(name, owner):
+        for name in self._users.volume_names_of_slot(*owner):
+            if node_id := self._users.node_id_of_volume(name, owner):
                 places.setdefault(node_id, []).append(name)
         return places
 
@@ -263,7 +265,7 @@ class Evictions:
             moving = moving_volume(snapshot, volume.spec.name, group.node)
             if moving is None or moving.home.next_node_id != target.id:
                 changes.append(create_or_update(snapshot, volume))
-        self._rooms.promise(target, needs_of(snapshot, group.users))
+        self._rooms.reserve(target, needs_of(snapshot, group.users))
         self.snapshot = snapshot.with_changes(changes)
         self.changes += changes
         return True

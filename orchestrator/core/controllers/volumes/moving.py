@@ -86,7 +86,7 @@ def cancel_moves_to_full_nodes(snapshot: Snapshot) -> list[Change]:
             if rooms.why_full(target, needs):
                 changes += give_up_moves(snapshot, group)
             else:
-                rooms.promise(target, needs)
+                rooms.reserve(target, needs)
     return changes
 
 

@@ -44,14 +44,14 @@ def best_target_node(snapshot: Snapshot, users: Users, group: Group, rooms: Room
             node.id,
         )
 
-    return next(filter(targets.suits, sorted(able, key=rank)), None)
+    return next(filter(targets.is_valid_target, sorted(able, key=rank)), None)
 
 
 def _nodes_with_slot_volumes(snapshot: Snapshot, users: Users, group: Group) -> set[str]:
     """The nodes where the volumes of the group's slots are, or will be."""
     found = set()
     for user in group.users:
-        for name in users.names_of(*user.owner):
+        for name in users.volume_names_of_slot(*user.owner):
             volume = snapshot.volumes.in_slot(name, user.service.spec.name, user.slot) or Volume()
             found.add(volume.home.next_node_id or volume.home.node_id)
     return found

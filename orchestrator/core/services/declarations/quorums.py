@@ -20,8 +20,8 @@ def check_failover(snapshot: Snapshot, changes: Collection[Change]) -> None:
     written = [each.object for each in changes if isinstance(each, Create | Update)]
     if not any(map(_has_failover_or_quorum, written)):
         return
-    known = set(_refusals(snapshot))
-    if new := [each for each in _refusals(snapshot.with_changes(changes)) if each not in known]:
+    known = set(_forbidden_failover_messages(snapshot))
+    if new := [each for each in _forbidden_failover_messages(snapshot.with_changes(changes)) if each not in known]:
         raise FailedPrecondition(new[0])
 
 
@@ -31,7 +31,7 @@ def _has_failover_or_quorum(written: object) -> bool:
     return isinstance(written, Service) and quorum_of(written.spec) is not None
 
 
-def _refusals(snapshot: Snapshot) -> Iterator[str]:
+def _forbidden_failover_messages(snapshot: Snapshot) -> Iterator[str]:
     services = (each.spec for each in snapshot.services if not each.removing)
     return failover_refusals(services, [each.spec for each in snapshot.table(kinds.VOLUME)])
 

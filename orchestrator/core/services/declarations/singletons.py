@@ -20,11 +20,11 @@ def check_no_canary(service: Service) -> None:
 
 def singleton_warnings(spec: ServiceSpec, known: ServiceSpec) -> list[str]:
     """Warns of settings that contradict `swarm.singleton`, unless the stored spec `known` had them already."""
-    given = set(_warnings(known))
-    return [warning for warning in _warnings(spec) if warning not in given]
+    given = set(_contradicting_setting_warnings(known))
+    return [warning for warning in _contradicting_setting_warnings(spec) if warning not in given]
 
 
-def _warnings(spec: ServiceSpec) -> Iterator[str]:
+def _contradicting_setting_warnings(spec: ServiceSpec) -> Iterator[str]:
     if not is_singleton(spec):
         return
     subject = f"service {spec.name} is a singleton"

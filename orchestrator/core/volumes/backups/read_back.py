@@ -63,7 +63,7 @@ def progress_after_result(
 ) -> ReadBack:
     """The progress of a repository's verification after one more part was read. A damaged part is read again."""
     # At double speed, a backlog of half a period lasts for one pass over all parts. A longer one would only repeat them.
-    planned = max(_planned_at(progress, now), now - interval * PARTS / 2)
+    planned = max(_last_part_due_at(progress, now), now - interval * PARTS / 2)
     after = deepcopy(progress)
     after.planned_at.CopyFrom(timestamp((now if damage else planned) + interval))
     after.attempted_at.CopyFrom(timestamp(now))
@@ -77,13 +77,13 @@ def progress_after_result(
 def progress_after_failure(progress: ReadBack, problem: str, now: float) -> ReadBack:
     """The progress of a repository's verification after a read gave no result. That says nothing about damage."""
     failed = deepcopy(progress)
-    failed.planned_at.CopyFrom(timestamp(_planned_at(progress, now)))
+    failed.planned_at.CopyFrom(timestamp(_last_part_due_at(progress, now)))
     failed.attempted_at.CopyFrom(timestamp(now))
     failed.problem = problem
     return failed
 
 
-def _planned_at(progress: ReadBack, now: float) -> float:
+def _last_part_due_at(progress: ReadBack, now: float) -> float:
     """When the verification of the part that was just tried was due."""
     return min(seconds_of(progress.planned_at) or now, now)
 

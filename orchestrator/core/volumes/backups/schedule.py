@@ -45,7 +45,7 @@ def backup_subjects(snapshot: Snapshot) -> Iterator[Subject]:
 
 def due_at(snapshot: Snapshot, subject: Subject) -> float:
     """The wall-clock time at which the next backup is due. 0 means at once."""
-    due = min(planned_at(snapshot, subject), _unplanned_at(snapshot, subject))
+    due = min(planned_at(snapshot, subject), _extra_backup_at(snapshot, subject))
     if isinstance(subject, Cluster) and subject.restored_epoch and has_images(subject.spec.backups):
         variants = (variant for image in catalog.table(snapshot) if image.used for variant in image.variants)
         if awaited_node(snapshot) is not None or not all(catalog.live_holders(snapshot, each) for each in variants):
@@ -63,7 +63,7 @@ def planned_at(snapshot: Snapshot, subject: Subject) -> float:
     return _next_scheduled_time(plan.schedule or SCHEDULE, seconds_of(status.attempted_at))
 
 
-def _unplanned_at(snapshot: Snapshot, subject: Subject) -> float:
+def _extra_backup_at(snapshot: Snapshot, subject: Subject) -> float:
     """The wall-clock time of a retry, or of the backup that follows a release. Infinite if neither is needed."""
     status, last = subject.backup, seconds_of(subject.backup.attempted_at)
     if status.problem and not status.incomplete:
@@ -74,11 +74,11 @@ def _unplanned_at(snapshot: Snapshot, subject: Subject) -> float:
     if not (status.incomplete or status.HasField("complete_at")):
         return 0.0  # an earlier release made the newest backup, by default without images
     retry = last + min(RETRY * 2.0 ** min(status.incomplete - 1, 10), MAX_RETRY) if status.incomplete else math.inf
-    began, served = _begun_at(status), max(_served_release_times(snapshot), default=0.0)
+    began, served = _last_backup_began_at(status), max(_successful_release_times(snapshot), default=0.0)
     return min(retry, max(math.ceil(served), last + REST_FACTOR * (last - began))) if served > began else retry
 
 
-def _served_release_times(snapshot: Snapshot) -> Iterator[float]:
+def _successful_release_times(snapshot: Snapshot) -> Iterator[float]:
     """Yields the time of the last change of each successful release. Leaves out the releases of clones."""
     for stack in snapshot.table(kinds.STACK):
         if not stack.HasField("copy"):
@@ -90,11 +90,11 @@ def is_state_outdated(snapshot: Snapshot, cluster: Cluster) -> bool:
     """Whether a release, revision, secret or config is newer than the last backup of the swarm's state."""
     specs: Iterable[ServiceRevision | Secret | Config]
     specs = chain(snapshot.revisions, snapshot.table(kinds.SECRET), snapshot.table(kinds.CONFIG))
-    times = chain(_served_release_times(snapshot), (seconds_of(each.meta.created_at) for each in specs))
-    return bool(cluster.spec.backups.target) and max(times, default=0.0) > _begun_at(cluster.backup)
+    times = chain(_successful_release_times(snapshot), (seconds_of(each.meta.created_at) for each in specs))
+    return bool(cluster.spec.backups.target) and max(times, default=0.0) > _last_backup_began_at(cluster.backup)
 
 
-def _begun_at(status: BackupStatus) -> float:
+def _last_backup_began_at(status: BackupStatus) -> float:
     """When the newest backup began at the latest. Its own date may lie in the future if a clock was wrong."""
     return min(seconds_of(status.contents_at), seconds_of(status.attempted_at))
 

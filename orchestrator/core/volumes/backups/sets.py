@@ -95,15 +95,19 @@ def last_complete_set_at(volumes: Sequence[Volume], now: float) -> float:
 def due_sets(snapshot: Snapshot, now: float) -> Iterator[DueSet]:
     """The sets of volumes whose backup is due. `now` is the wall-clock time."""
     due = [each for each in _volumes_with_backup_target(snapshot) if due_at(snapshot, each) <= now]
-    if not due and not any(map(_awaits_set, _volumes_with_backup_target(snapshot))):
+    if not due and not any(map(_lacks_complete_backup_set, _volumes_with_backup_target(snapshot))):
         return
     for owner, volumes in backup_groups(snapshot):
         stack = owner.name if owner.is_stack else ""
-        if _is_changing(snapshot, stack, now):
+        if _is_stack_being_released_or_restored(snapshot, stack, now):
             continue
         able = [each for each in volumes if not why_backup_cannot_start(snapshot, each)]
         is_partial = len(able) < len(volumes)
-        has_recovered = not is_partial and any(map(_awaits_set, able)) and not any(each.backup.problem for each in able)
+        has_recovered = (
+            not is_partial
+            and any(map(_lacks_complete_backup_set, able))
+            and not any(each.backup.problem for each in able)
+        )
         if has_recovered or any(planned_at(snapshot, each) <= now for each in able):
             yield DueSet(stack, able, is_partial)
         else:
@@ -121,7 +125,7 @@ def _volumes_with_backup_target(snapshot: Snapshot) -> list[Volume]:
     return sorted(found, key=lambda volume: volume.spec.name)
 
 
-def _awaits_set(volume: Volume) -> bool:
+def _lacks_complete_backup_set(volume: Volume) -> bool:
     """Whether the volume's newest backup was made without the rest of its group, so that a backup of all is due at once.
 
     False if the last attempt has left a `set_problem`. The next attempt then waits for the schedule."""
@@ -130,7 +134,7 @@ def _awaits_set(volume: Volume) -> bool:
     return status.HasField("contents_at") and not (is_in_set or status.set_problem)
 
 
-def _is_changing(snapshot: Snapshot, stack: str, now: float) -> bool:
+def _is_stack_being_released_or_restored(snapshot: Snapshot, stack: str, now: float) -> bool:
     unfinished = (each for each in snapshot.releases.named(stack) if not has_outcome(each))
     is_releasing = any(now < seconds_of(each.meta.created_at) + RELEASE_WAIT for each in unfinished)
     return is_releasing or is_half_restored(snapshot, stack_named(snapshot, stack))

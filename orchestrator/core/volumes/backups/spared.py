@@ -21,7 +21,7 @@ def record_backup(status: BackupStatus, interval: float, now: float) -> None:
     progress = deepcopy(read_back_of(status, status.stored_in))
     has_begun = progress.intact_parts or is_due(progress, interval, now)  # a part that is due may be under way
     if not interval:
-        _restart(progress)
+        _restart_verification(progress)
         progress.ClearField("verified_at")
     elif not (progress.HasField("candidate_at") and has_begun):
         progress.candidate_at.CopyFrom(Timestamp(seconds=status.contents_at.seconds))
@@ -33,14 +33,14 @@ def count_part(progress: ReadBack, before: ReadBack) -> None:
 
     `progress` has the part's result already. `before` is the progress when the reading began."""
     if progress.damage:
-        _restart(progress)
+        _restart_verification(progress)
     elif progress.HasField("candidate_at") and progress.candidate_at == before.candidate_at:
         progress.intact_parts += 1
         if progress.intact_parts >= PARTS:
             progress.verified_at.CopyFrom(progress.candidate_at)
-            _restart(progress)
+            _restart_verification(progress)
 
 
-def _restart(progress: ReadBack) -> None:
+def _restart_verification(progress: ReadBack) -> None:
     progress.ClearField("candidate_at")
     progress.intact_parts = 0

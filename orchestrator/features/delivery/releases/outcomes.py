@@ -86,7 +86,7 @@ def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.Released
     own = change_of_release(snapshot, release, service)
     # Without own settings, nothing says what is beside the change: the service is new, or the release an automatic one.
     is_replaced = own.is_undone(snapshot) if own.settings else service.revision_id != entry.revision_id
-    if is_replaced and is_automatic_rollback(service) and not own.overtaken():
+    if is_replaced and is_automatic_rollback(service) and not own.describe_overriding_edit():
         message = f"the update of service {entry.name} failed and was rolled back: {service.update_status.reason}"
         return _Measured(entry, service, RolloutProgress(OUTCOME_ROLLED_BACK, message))
     if is_replaced and not own.settings:

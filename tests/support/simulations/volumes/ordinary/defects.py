@@ -81,7 +81,7 @@ DEFECTS = {  # what is replaced by what, in which stack, and what the simulation
         "does not take back",
     ),
     "undeclared replicas are accepted": (
-        {f"{CORE}.services.replica_checks._problems": nothing},
+        {f"{CORE}.services.replica_checks._shared_volume_errors": nothing},
         "undeclared",
         "are accepted",
     ),
@@ -92,7 +92,7 @@ DEFECTS = {  # what is replaced by what, in which stack, and what the simulation
     ),
     "caches are data": ({f"{VOLUMES}.slots.mount_pins_tasks": binds_despite_path}, "no-data", "does not return"),
     "no start timeout": (
-        {f"{CORE}.services.upgrades.DataSettings.applied_to": without_timeout},
+        {f"{CORE}.services.upgrades.DataSettings.add_settings_to": without_timeout},
         "no-data",
         "does not end",
     ),
