@@ -113,7 +113,7 @@ def _start_rollback(
 ) -> types.Service:
     """A copy of the service that rolls back to `previous`. Raises a SwarmError that says why the service cannot go back."""
     if previous is None:
-        raise FailedPrecondition("no earlier revision has served")
+        raise FailedPrecondition("no earlier revision has run successfully")
     if gone := snapshot.describe_missing_object(previous.spec.task):
         raise FailedPrecondition(f"{gone} of the previous version was removed")
     if rollback_endangers_data(snapshot, service, previous.spec) and not _insists_on_rollback(snapshot, service):

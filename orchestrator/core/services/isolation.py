@@ -94,7 +94,7 @@ def _isolation_violations(snapshot: Snapshot, stack: Stack, kind: Kind[Any], spe
     if spec.labels.get(STACK_LABEL, name) != name:
         yield f"the label of the stack {spec.labels[STACK_LABEL]}"
     if kind is kinds.NETWORK and not (spec.internal or stack.copy.egress):
-        yield "a way out (it must be --internal)"
+        yield "access to the outside (it must be --internal)"
     if kind is kinds.VOLUME and leaves_node(spec):
         yield "a driver, options, copies or backups"
     if kind is kinds.SERVICE:

@@ -199,5 +199,7 @@ def _exceeded_quotas(
             needed = math.ceil(needed / REHEARSAL_ROOM)
         if needed > allowed:
             noun, flag, show = MEASURES[field]
-            problem = f"the quota of team {team.name} for {noun} is {show(allowed)}, and it would take {show(needed)}"
+            problem = (
+                f"the quota of team {team.name} for {noun} is {show(allowed)}, but the team would need {show(needed)}"
+            )
             yield Obstacle(problem, "use less", f"--quota-{flag} {show(needed)}")

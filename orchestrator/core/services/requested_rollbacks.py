@@ -242,9 +242,9 @@ def _why_no_previous_revision(snapshot: Snapshot, service: types_pb2.Service) ->
     ):
         reason = "has opened its data with the new version, and an earlier one may not read it"
     elif service.rolled_back_revisions:
-        reason = "has no earlier revision that served and was not rolled back"
+        reason = "has no earlier revision that ran successfully and was not rolled back"
     else:
-        reason = "has no previous revision that served"
+        reason = "has no previous revision that ran successfully"
     return f'service "{name}" {reason}; choose a revision with --to (`swarmctl service history {name}` lists them)'
 
 

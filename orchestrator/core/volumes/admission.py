@@ -28,7 +28,7 @@ from orchestrator.core.volumes.waits import status_for_conflict, status_for_slot
 def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
     """The status of a task that would find missing, outdated or foreign data on this node. None if it may start."""
     if is_on_standby(snapshot.cluster) and (target := _target_on_file_server(snapshot, spec)):
-        return Waiting(f"the original may use the file server of {target}, and {ON_STANDBY}")
+        return Waiting(f"the original swarm may still use the file server mounted at {target}, and {ON_STANDBY}")
     directories = list(directories_of(snapshot, task))
     if apart := next((each for each in directories if each.data.node_id != node.id), None):
         return status_for_slot_data(snapshot, apart.data, f"it cannot leave for {node_name(node)}")

@@ -192,7 +192,9 @@ def describe_undecided_contents(snapshot: Snapshot, volume: Volume) -> str:
     The text follows the volume's name in a sentence. Empty if the volume has no files anywhere."""
     found = [str(each) for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
     return (
-        f"has no contents that are certainly the newest; there is {' and '.join(found[:MAX_CONTENTS])}" if found else ""
+        f"has files, but the managers cannot tell which are the newest; there is {' and '.join(found[:MAX_CONTENTS])}"
+        if found
+        else ""
     )
 
 
@@ -206,7 +208,7 @@ def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]
     if len(primaries) > 1:
         return _status_for_volumes_on_different_nodes(snapshot, volumes, where)
     if primaries and task.node_id and task.node_id not in primaries:
-        message = f"no suitable node: it belongs to another node than its volume ({where[0]})"
+        message = f"no suitable node: it must run on a node that does not have its volume ({where[0]})"
         return Waiting(message, TASK_CAUSE_NO_SUITABLE_NODE)
     moving = next((volume for volume in volumes if volume.home.next_node_id), None)
     if moving is not None and stops_service(moving.home, task.service_id):

@@ -100,7 +100,7 @@ def test_service_rollback_skips_revisions_that_did_not_serve() -> None:
     world.roll_back(world.service("web").id)
     world.run(30)
     assert version_of(world.service("web").spec) == "A" and len(world.task_ids("web")) == 2
-    with pytest.raises(FailedPrecondition, match="no previous revision that served"):
+    with pytest.raises(FailedPrecondition, match="no previous revision that ran successfully"):
         world.roll_back(world.service("web").id)
     with pytest.raises(FailedPrecondition, match="has not served"):
         world.roll_back_stack(2)

@@ -257,7 +257,7 @@ def test_a_refusal_shows_no_numbers_of_a_service_that_the_member_cannot_see(swar
     swarm.run("admin", "team update shop --quota-replicas 2")
     swarm.run("admin", "service create -d --name other_web --replicas 4 nginx")
     line = swarm.deploy("deploy: {replicas: 7}").removesuffix("shop") + "other"
-    assert "it would take 7" in swarm.refused("ann", line)
+    assert "the team would need 7" in swarm.refused("ann", line)
 
 
 def test_a_refusal_advises_no_command_that_would_fail(swarm: Swarm) -> None:

@@ -247,7 +247,7 @@ async def test_the_gate_keeps_a_quota_but_lets_failed_updates_roll_back() -> Non
     await api.transactions.commit(
         [Create(Team(id="t", spec=TeamSpec(name="shop", quota=Quota(replicas=3)))), Create(first)]
     )
-    with pytest.raises(FailedPrecondition, match="would take 4"):
+    with pytest.raises(FailedPrecondition, match="would need 4"):
         check_transaction(api.snapshot, [Create(second)], None)
     back = copy_of(api.snapshot.services["shop-a"])
     back.spec.mode.replicated.replicas, back.revision_id = 4, "earlier"
