@@ -16,14 +16,14 @@ def test_a_server_goes_only_after_its_idle_volumes_have_moved(provide_web_image)
         # Otherwise its next task may use a volume on another node before the drain ends.
         lab.swarmctl("service", "update", "--quiet", "--constraint-add", "node.hostname==w2", "blank")
         lab.swarmctl("service", "rm", "ann", "bob")
-        eventually(lambda: "volume ann does not return" in lab.swarmctl("status", "--without", "w1"))
+        eventually(lambda: "volume ann would not return" in lab.swarmctl("status", "--without", "w1"))
 
         code, said = lab.refused("swarm", "leave", node="w1")
         assert code == 10 and "the volumes ann, bob" in said and "node drain w1" in said and "--force" not in said
         assert "the volumes ann, bob" in docker(lab, "w1", "swarm", "leave", exit_code=1)
         assert "the volumes ann, bob" in docker(lab, "m1", "node", "rm", "w1", exit_code=1)
         dry_run = lab.run("node", "rm", "--dry-run", "w1")
-        assert dry_run.returncode == 10 and "volume bob does not return" in dry_run.stdout
+        assert dry_run.returncode == 10 and "volume bob would not return" in dry_run.stdout
 
         lab.swarmctl("swarm", "leave", node="w2")  # its volume is in use, but has no files
         eventually(lambda: lab.run("node", "rm", "w2").returncode == 0)
