@@ -91,7 +91,7 @@ def problem_of(task: types.Task) -> str:
 
 def wait_of(task: types.Task, names: control.TaskNames) -> str:
     """What a task waits for while it starts or stops, which is no error. Empty if it does not wait."""
-    return names.held_up or (_remark_of(task.status) if cause_of(task.status) in _NORMAL_WAITS else "")
+    return (_remark_of(task.status) if cause_of(task.status) in _NORMAL_WAITS else "") or names.held_up
 
 
 def _remark_of(status: types.TaskStatus) -> str:

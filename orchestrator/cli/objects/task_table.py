@@ -179,7 +179,7 @@ def task_row(line: TaskLine, whole: bool, now: float) -> list[str | Cell]:
         names.node or words.short_id(task.node_id, whole),
         _desired(task).capitalize(),
         Cell(f"{state.capitalize()}{age}{_health(task)}", _style(line)),
-        Cell(error, colour, value=error or words.shorten(wait_of(task, names), MAX_ERROR, whole)),
+        Cell(error, colour, value=None if error else words.shorten(wait_of(task, names), MAX_ERROR, whole)),
         ports.describe(task.host_ports) if task.host_ports and _has_ports(task) else "",
     ]
 

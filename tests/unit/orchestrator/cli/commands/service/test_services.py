@@ -341,7 +341,7 @@ def test_ps_shows_history_below_the_newest(script: Script, swarmctl: Run) -> Non
     [
         (types.TASK_STATE_STARTING, types.TASK_CAUSE_NOT_READY, "it waits", "it waits"),
         (types.TASK_STATE_RUNNING, types.TASK_CAUSE_OPENING_PORTS, "running; it waits", ""),
-        (types.TASK_STATE_RUNNING, types.TASK_CAUSE_AWAITS_CONNECTIONS, "running; it waits", ""),
+        (types.TASK_STATE_RUNNING, types.TASK_CAUSE_AWAITS_CONNECTIONS, "running; it waits", "is finishing its work"),
     ],
 )
 def test_ps_shows_a_normal_wait_below_the_table_and_not_as_an_error(
