@@ -244,16 +244,15 @@ class SessionServicer:
                 return
             await asyncio.sleep(wait)
 
-    async def _handle(self, session: AgentSession, source: str, message: dispatcher.AgentMessage) -> None:  # noqa: C901
+    async def _handle(self, session: AgentSession, source: str, message: dispatcher.AgentMessage) -> None:
         """Handles one message of an agent. `source` is the IP address from which the node calls."""
         match message.WhichOneof("message"):
             case "statuses":
                 await self._report(session, message.statuses)
             case "network_ack":
                 self._hub.programmed(session, message.network_ack.index)
-            case "heartbeat":
-                if message.heartbeat.lease_request:
-                    self._hub.lease_requested(session, message.heartbeat.lease_request)
+            case "heartbeat" if message.heartbeat.lease_request:
+                self._hub.lease_requested(session, message.heartbeat.lease_request)
             case "interest":
                 self._hub.send_wanted_endpoints(session, message.interest)
             case "read_result":
@@ -269,7 +268,7 @@ class SessionServicer:
             case "hello":
                 raise InvalidArgument("an agent says hello once in a session")
             case _:
-                pass  # a message of a newer version
+                pass  # a plain heartbeat, which `_read` has recorded, or a message of a newer version
 
     async def _report(self, session: AgentSession, batch: dispatcher.StatusBatch) -> None:
         """Queues a batch of task statuses, in parts if it is large.
