@@ -142,18 +142,11 @@ class RelayServicer(DispatcherRelayServicer):
             silent.cancel()
             connection.close()
 
-    def _take(self, leader: LeaderSide, connection: RelayConnection, message: dispatcher.RelayUp) -> None:  # noqa: C901
+    def _take(self, leader: LeaderSide, connection: RelayConnection, message: dispatcher.RelayUp) -> None:
         manager_id = connection.manager_id
         match message.WhichOneof("message"):
-            case "session" if message.session.ended:
-                leader.unregister_session(message.session.node_id, message.session.session_id)
             case "session":
-                relayed = message.session
-                leader.register_session(
-                    relayed.node_id, relayed.session_id, relayed.hello, via=manager_id, resumed=relayed.resumed
-                )
-                if relayed.leaving:
-                    leader.node_left(relayed.node_id, relayed.session_id)
+                _record_session(leader, message.session, manager_id)
             case "refusal":
                 leader.refused(message.refusal.node_id, message.refusal.version, message.refusal.feature_level)
             case "description":
@@ -180,3 +173,13 @@ class RelayServicer(DispatcherRelayServicer):
             self._hub.statuses.offer(reporter, statuses.sequence, part.node_id, part.updates)
         if not statuses.nodes:
             self._hub.statuses.offer(reporter, statuses.sequence, "", ())
+
+
+def _record_session(leader: LeaderSide, session: dispatcher.RelaySession, manager_id: str) -> None:
+    """Tells the leader that a session at the follower `manager_id` has begun or ended, or that its node leaves the swarm."""
+    if session.ended:
+        leader.unregister_session(session.node_id, session.session_id)
+        return
+    leader.register_session(session.node_id, session.session_id, session.hello, via=manager_id, resumed=session.resumed)
+    if session.leaving:
+        leader.node_left(session.node_id, session.session_id)
