@@ -117,31 +117,15 @@ class NodeIntents:
                     changes.append(Update(wanted))
         return changes
 
-    def _wanted(self, node: types.Node, now: float, cluster: types.Cluster) -> types.Node:  # noqa: C901
+    def _wanted(self, node: types.Node, now: float, cluster: types.Cluster) -> types.Node:
         wanted = copy_of(node)
         if (refused := self._refusals.get(node.id)) is not None:
             wanted.description.engine_version, wanted.description.feature_level = refused.version, refused.feature_level
         match self._states.get(node.id):
-            case Ready(boot_id, description):
-                if node.status.state != types.NODE_STATE_READY or node.status.boot_id != boot_id:
-                    wanted.status.message, wanted.status.cause = "", types.NODE_CAUSE_UNSPECIFIED
-                wanted.status.state = types.NODE_STATE_READY
-                wanted.status.boot_id, wanted.status.epoch = boot_id, cluster.restored_epoch
-                wanted.description.CopyFrom(description)
-                if not wanted.description.address:
-                    wanted.description.address = node.description.address
-                note_former_name(wanted, node.description.hostname, now)
-                use_mesh_address(wanted)
-                if node.description.address not in ("", wanted.description.address):
-                    wanted.status.moved_at.CopyFrom(timestamp(now))
-            case Down(message, cause, used_volumes):
-                _set_volumes(wanted.description, used_volumes)
-                if cause == types.NODE_CAUSE_LEFT:  # its standalone containers are detached from the swarm's networks
-                    wanted.description.ClearField("attachments")
-                wanted.status.state = types.NODE_STATE_DOWN
-                if node.description.shutting_down:
-                    message, cause = HOST_SHUT_DOWN, types.NODE_CAUSE_SHUT_DOWN
-                wanted.status.message, wanted.status.cause = message, cause
+            case Ready() as ready:
+                _mark_ready(wanted, ready, now, cluster.restored_epoch)
+            case Down() as down:
+                _mark_down(wanted, down)
         if (judged := self._verdicts.get(node.id)) is not None:
             wanted.status.ClearField("unfit")
             if judged.unfit is not None:
@@ -154,10 +138,33 @@ class NodeIntents:
         return wanted
 
 
-def _set_volumes(description: types.NodeDescription, used: Sequence[types.UsedVolume] | None) -> None:
-    if used is not None:
-        description.ClearField("used_volumes")
-        description.used_volumes.extend(used)
+def _mark_ready(node: types.Node, ready: Ready, now: float, epoch: int) -> None:
+    """Marks the node as ready, and stores its new description. It also records a change of its host name or address."""
+    status, old_name, old_address = node.status, node.description.hostname, node.description.address
+    if status.state != types.NODE_STATE_READY or status.boot_id != ready.boot_id:
+        status.message, status.cause = "", types.NODE_CAUSE_UNSPECIFIED
+    status.state, status.boot_id, status.epoch = types.NODE_STATE_READY, ready.boot_id, epoch
+    node.description.CopyFrom(ready.description)
+    if not node.description.address:
+        node.description.address = old_address
+    note_former_name(node, old_name, now)
+    use_mesh_address(node)
+    if old_address not in ("", node.description.address):
+        status.moved_at.CopyFrom(timestamp(now))
+
+
+def _mark_down(node: types.Node, down: Down) -> None:
+    """Marks the node as down. If its host had announced a shutdown, that becomes the cause."""
+    if down.used_volumes is not None:
+        node.description.ClearField("used_volumes")
+        node.description.used_volumes.extend(down.used_volumes)
+    if down.cause == types.NODE_CAUSE_LEFT:  # its standalone containers are detached from the swarm's networks
+        node.description.ClearField("attachments")
+    node.status.state = types.NODE_STATE_DOWN
+    if node.description.shutting_down:
+        node.status.message, node.status.cause = HOST_SHUT_DOWN, types.NODE_CAUSE_SHUT_DOWN
+    else:
+        node.status.message, node.status.cause = down.message, down.cause
 
 
 def _mesh_keys(node: types.Node) -> set[bytes]:
