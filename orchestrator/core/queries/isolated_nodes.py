@@ -12,7 +12,7 @@ from swarm.rules.restores import first_isolated_node, is_isolated
 from swarm.specs.containers.log_drivers import sends_to_server
 from swarm.specs.containers.task_parts import containers_of
 from swarm.specs.networking.networks import partner_of
-from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, Meta, TaskSpec
+from swarm.v1.types_pb2 import MOUNT_TYPE_BIND, ContainerSpec, Meta, TaskSpec
 
 from orchestrator.core.queries.standby import ON_STANDBY
 from orchestrator.core.store import Snapshot
@@ -49,7 +49,8 @@ def nodes_refusing_task(snapshot: Snapshot, spec: TaskSpec) -> dict[str, Waiting
     return {node.id: waiting for node in snapshot.nodes if is_isolated_node(snapshot, node.id)}
 
 
-def _isolation_bypasses(snapshot: Snapshot, spec: TaskSpec) -> Iterator[str]:  # noqa: C901
+def _isolation_bypasses(snapshot: Snapshot, spec: TaskSpec) -> Iterator[str]:
+    """Yields each setting through which the task could reach the outside, in words for its status message."""
     if any(each.network == HOST_NETWORK for each in spec.networks):
         yield "the host's network"
     if (partner := partner_of(spec)) and snapshot.services.by_name(partner) is None:
@@ -57,13 +58,18 @@ def _isolation_bypasses(snapshot: Snapshot, spec: TaskSpec) -> Iterator[str]:  #
     if sends_to_server(spec.log):
         yield f"the log driver {spec.log.name}"
     for container in containers_of(spec):
-        if container.privileged:
-            yield "its privileges"
-        if container.host_pid:
-            yield "the host's processes"
-        for name in container.capabilities_add:
-            if capability_name(name) in _OPENING_CAPABILITIES:
-                yield f"the capability {name}"
-        for mount in container.mounts:
-            if mount.type == MOUNT_TYPE_BIND and mount.source.endswith(".sock"):
-                yield f"the socket {mount.source}"
+        yield from _access_to_host(container)
+
+
+def _access_to_host(container: ContainerSpec) -> Iterator[str]:
+    """Yields each setting that lets the container change its address or act on its host."""
+    if container.privileged:
+        yield "its privileges"
+    if container.host_pid:
+        yield "the host's processes"
+    for name in container.capabilities_add:
+        if capability_name(name) in _OPENING_CAPABILITIES:
+            yield f"the capability {name}"
+    for mount in container.mounts:
+        if mount.type == MOUNT_TYPE_BIND and mount.source.endswith(".sock"):
+            yield f"the socket {mount.source}"
