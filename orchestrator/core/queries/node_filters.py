@@ -216,30 +216,21 @@ def explain(refusals: Refusals, demand: Demand) -> str:
     return f"no suitable node: {', '.join(parts)}"
 
 
-def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> str:  # noqa: C901
-    most = "" if count == 1 else "at most "
+def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> str:
+    """The details, in parentheses, of why `count` nodes cannot run the task. Empty if the reason says it all."""
+    detail = _describe_mismatch(reason, refusals, demand) or _describe_lack_of_room(reason, count, refusals, demand)
+    return f" ({detail})" if detail else ""
+
+
+def _describe_mismatch(reason: Reason, refusals: Refusals, demand: Demand) -> str:
+    """Names the constraint, platform, feature, plugin or encryption key that the nodes lack. Empty for other reasons."""
     detail = ""
     match reason:
-        case Reason.MEMORY:
-            free, wanted = max(0, refusals.most_memory), demand.resources.memory_bytes
-            detail = f"{format_bytes(wanted)} wanted, {most}{format_bytes(free)} free"
-        case Reason.CPU:
-            free, wanted = max(0, refusals.most_cpus), demand.resources.nano_cpus
-            detail = f"{wanted / 1e9:g} wanted, {most}{free / 1e9:g} free"
-        case Reason.GENERIC:
-            names = [*map(show_resource, demand.resources.generic), *map(show_shared, demand.resources.shared)]
-            detail = f"{', '.join(names)} wanted"
-        case Reason.AVOIDED:
-            detail = some_of(sorted(refusals.avoided), 3)
         case Reason.CONSTRAINT:
             detail = ", ".join(refusals.constraints)
         case Reason.PLATFORM:
-            detail = ", ".join(sorted(refusals.platforms))
-            if demand.platforms:
-                detail += f"; the image has {show_platforms(demand.platforms)}"
-        case Reason.REPLICAS:
-            why = f", because each replica of a database needs its own volume {demand.exclusive_volume}"
-            detail = f"{demand.max_replicas_per_node}{why if demand.exclusive_volume else ''}"
+            of_nodes = ", ".join(sorted(refusals.platforms))
+            detail = f"{of_nodes}; the image has {show_platforms(demand.platforms)}" if demand.platforms else of_nodes
         case Reason.VERSION:
             detail = f"it does not know {demand.version.field}"
         case Reason.PLUGIN:
@@ -248,7 +239,28 @@ def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> s
             detail = refusals.encryption_error
         case Reason.NO_KEY if demand.key is not None:
             detail = f'network "{demand.key.network}" is encrypted'
-    return f" ({detail})" if detail else ""
+    return detail
+
+
+def _describe_lack_of_room(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> str:
+    """Says which resources are too low on the `count` nodes, or which tasks are in the way. Empty for other reasons."""
+    most = "" if count == 1 else "at most "
+    match reason:
+        case Reason.MEMORY:
+            free, wanted = max(0, refusals.most_memory), demand.resources.memory_bytes
+            return f"{format_bytes(wanted)} wanted, {most}{format_bytes(free)} free"
+        case Reason.CPU:
+            free, wanted = max(0, refusals.most_cpus), demand.resources.nano_cpus
+            return f"{wanted / 1e9:g} wanted, {most}{free / 1e9:g} free"
+        case Reason.GENERIC:
+            names = [*map(show_resource, demand.resources.generic), *map(show_shared, demand.resources.shared)]
+            return f"{', '.join(names)} wanted"
+        case Reason.AVOIDED:
+            return some_of(sorted(refusals.avoided), 3)
+        case Reason.REPLICAS:
+            why = f", because each replica of a database needs its own volume {demand.exclusive_volume}"
+            return f"{demand.max_replicas_per_node}{why if demand.exclusive_volume else ''}"
+    return ""
 
 
 def format_bytes(count: int) -> str:
