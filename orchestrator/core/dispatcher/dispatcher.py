@@ -4,7 +4,7 @@
 
 * The store: each batch of events updates the mirrors and is sent to the sessions that it affects.
 * The agents: sessions start, report and end (`session_service`).
-* The leadership: an `Uplink` handles the sessions' reports. On the leader it decides and writes (`leader/`), on a
+* The leadership: an `LeaderLink` handles the sessions' reports. On the leader it decides and writes (`leader/`), on a
   follower it relays them to the leader (`relay/`).
 
 A node's *mirror* is the set of objects that its agent must hold. The *watermark* is the store index up to which all
@@ -29,23 +29,23 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import Leadership
+from orchestrator.core.dispatcher.assignments.diff import AssignmentDiff
 from orchestrator.core.dispatcher.assignments.large_services import Threshold
-from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.dispatcher.liveness import BEAT_MARGIN, LEADER_BEAT, LEADERLESS_CHECKS, LeaderContact
+from orchestrator.core.dispatcher.sessions.leader_link import LeaderLink, run_until_leadership_changes
 from orchestrator.core.dispatcher.sessions.outbox import Outbox
 from orchestrator.core.dispatcher.sessions.send_queue import BATCH, SendQueue
-from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, AgentSession, wanted_groups
+from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, AgentSession, wanted_large_services
 from orchestrator.core.dispatcher.sessions.settings import SETTINGS_KINDS, SettingsSource, heartbeat_period_for
 from orchestrator.core.dispatcher.sessions.statuses import StatusQueue
-from orchestrator.core.dispatcher.sessions.uplink import Uplink, run_until_leadership_changes
 from orchestrator.core.store import Events, Snapshot, Store, Watch, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 
 LARGE_DEPLOYMENT = 30  # sessions that get tasks from one batch of store events
 IMPLICIT_ACK_INTERVAL = 0.1  # seconds between two acknowledgements for all sessions
 
-type MakeUplink = Callable[[Dispatcher, Leadership, str], Uplink | None]
+type MakeLeaderLink = Callable[[Dispatcher, Leadership, str], LeaderLink | None]
 
 
 class Dispatcher:
@@ -53,11 +53,11 @@ class Dispatcher:
 
     Create it before the server starts, and keep its `loops` running for as long as the manager lives.
 
-    `make_uplink(dispatcher, leadership, previous_leader)` creates the uplink for a leadership, or returns None if there
+    `make_leader_link(dispatcher, leadership, previous_leader)` creates the uplink for a leadership, or returns None if there
     is no leader."""
 
     def __init__(
-        self, store: Store, *, node_id: str, leadership: Callable[[], Leadership], make_uplink: MakeUplink,
+        self, store: Store, *, node_id: str, leadership: Callable[[], Leadership], make_leader_link: MakeLeaderLink,
         election_timeout: Callable[[], float], is_current: Callable[[], bool], check_leader: Callable[[], None],
         call_priority: CallPriority, clock: Clock, ids: IdSource, faults: Faults = STRICT,
     ) -> None:  # fmt: skip
@@ -74,13 +74,13 @@ class Dispatcher:
         self.election_timeout = election_timeout
         self._is_current = is_current
         self.check_leader = check_leader
-        self._make_uplink = make_uplink
-        self.mirrors = Mirrors(store.snapshot(), Threshold.configured(), seed=node_id, faults=faults)
+        self._make_leader_link = make_leader_link
+        self.assignments = AssignmentTracker(store.snapshot(), Threshold.configured(), seed=node_id, faults=faults)
         self._samples_changed = False
         self._implicit_acks_due = asyncio.Event()
         self._sessions: dict[str, AgentSession] = {}
         self._by_node: dict[str, set[str]] = {}
-        self._uplink: Uplink | None = None
+        self._leader_link: LeaderLink | None = None
         self._previous_leader = ""
         self._leadership_changed = asyncio.Event()
         self._leader_contact = LeaderContact()
@@ -97,31 +97,31 @@ class Dispatcher:
     @property
     def snapshot(self) -> Snapshot:
         """The state that the sessions receive."""
-        return self.mirrors.snapshot
+        return self.assignments.snapshot
 
     def store_snapshot(self) -> Snapshot:
         """The newest state. The sessions may not have received it yet."""
         return self._store.snapshot()
 
     @property
-    def position(self) -> tuple[int, int]:
+    def log_position(self) -> tuple[int, int]:
         """The (epoch, index) of the newest state."""
         cluster = self.snapshot.cluster
         return (cluster.epoch if cluster is not None else 0, self._store.snapshot().index)
 
-    def catch_up(self) -> int:
+    def catch_up_with_store(self) -> int:
         """Applies pending store events to the nodes' assignments, and returns the index of the last log entry.
 
         The index includes entries that changed nothing. Managers must agree on it, because an agent refuses state that
         is older than what it has seen.
         """
         if self._watch is None:  # the loop that follows the store waits for its start
-            return self.mirrors.index
+            return self.assignments.index
         index = self._store.snapshot().index
         events = self._watch.take()
         if events is not None:
             self._apply_events(events)
-        return max(index, self.mirrors.index)
+        return max(index, self.assignments.index)
 
     @property
     def session_count(self) -> int:
@@ -141,7 +141,7 @@ class Dispatcher:
     @property
     def has_leader(self) -> bool:
         """Whether this manager heard a leader recently."""
-        return self._leader_contact.is_fresh(self.clock.monotonic(), self.period)
+        return self._leader_contact.was_heard_recently(self.clock.monotonic(), self.period)
 
     def was_removed(self, node_id: str) -> bool:
         """Whether the node was removed from the swarm.
@@ -153,66 +153,66 @@ class Dispatcher:
 
     # --------------------------------------------------------------------------------------------------- the agents' side
 
-    def begin(self, node_id: str, hello: dispatcher.SessionHello) -> AgentSession:
+    def begin_session(self, node_id: str, hello: dispatcher.SessionHello) -> AgentSession:
         """Creates the session of an admitted agent. An earlier session of the same agent process on this manager ends."""
         session_id = f"{int(self.clock.wall() * 1000):013x}-{self._ids()}"
-        settings = self._settings.of(node_id)
+        settings = self._settings.for_node(node_id)
         start = dispatcher.SessionStart(session_id=session_id, settings=settings, now=timestamp(self.clock.wall()))
         outbox = Outbox(start, lambda: self._complete_mirror(session), self._enqueue)
         session: AgentSession = AgentSession(node_id, session_id, hello, outbox, settings=settings)
-        session.to_program = self.mirrors.index
+        session.index_to_acknowledge = self.assignments.index
         for other in [self._sessions[id_] for id_ in self._by_node.get(node_id, ())]:
             if other.hello.boot_id == hello.boot_id:
-                other.outbox.end(dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent opened another session")
+                other.outbox.end_session(dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent opened another session")
         self._sessions[session_id] = session
         self._by_node.setdefault(node_id, set()).add(session_id)
-        if self._watermark and self.mirrors.is_stopping(node_id):
-            session.outbox.watermark(self._watermark)
-        if self._uplink is not None:
-            self._uplink.session_started(session, resumed=False)
+        if self._watermark and self.assignments.has_stopping_task(node_id):
+            session.outbox.queue_watermark(self._watermark)
+        if self._leader_link is not None:
+            self._leader_link.session_started(session, resumed=False)
         return session
 
-    def finish(self, session: AgentSession) -> None:
+    def finish_session(self, session: AgentSession) -> None:
         """Forgets a session whose stream has ended."""
         if self._sessions.pop(session.session_id, None) is None:
             return
         session.outbox.close()
         for id_ in list(session.reads):
-            session.take_result(dispatcher.ReadResult(id=id_, outcome=dispatcher.ReadResult.OUTCOME_DECLINED))
+            session.deliver_read_result(dispatcher.ReadResult(id=id_, outcome=dispatcher.ReadResult.OUTCOME_DECLINED))
         remaining = self._by_node[session.node_id]
         remaining.discard(session.session_id)
         if not remaining:
             del self._by_node[session.node_id]
-        self.mirrors.samples.forget(session.reader)
-        self.statuses.forget(session.reporter)
-        if self._uplink is not None:
-            self._uplink.session_ended(session)
+        self.assignments.samples.forget_session(session.reader)
+        self.statuses.forget_reporter(session.reporter_name)
+        if self._leader_link is not None:
+            self._leader_link.session_ended(session)
 
-    def refused(self, node_id: str, description: types.NodeDescription) -> None:
+    def report_outdated_agent(self, node_id: str, description: types.NodeDescription) -> None:
         """Tells the leader the version of an agent that is too old. If that gets lost, the agent's next attempt repeats it."""
-        if self._uplink is not None:
-            self._uplink.refused(node_id, description.engine_version, description.feature_level)
+        if self._leader_link is not None:
+            self._leader_link.agent_refused(node_id, description.engine_version, description.feature_level)
 
-    def alive(self, session: AgentSession) -> None:
-        if self._uplink is not None and session.session_id in self._sessions:
-            self._uplink.alive(session.node_id)
+    def record_heartbeat(self, session: AgentSession) -> None:
+        if self._leader_link is not None and session.session_id in self._sessions:
+            self._leader_link.heartbeat_received(session.node_id)
 
-    def lease_requested(self, session: AgentSession, request: int) -> None:
-        if self._uplink is not None and session.session_id in self._sessions:
-            self._uplink.lease_requested(session, request)
+    def request_leases(self, session: AgentSession, request: int) -> None:
+        if self._leader_link is not None and session.session_id in self._sessions:
+            self._leader_link.lease_requested(session, request)
 
-    def leaving(self, session: AgentSession) -> None:
+    def report_leaving(self, session: AgentSession) -> None:
         """Tells the leader that the session's node leaves the swarm."""
         session.leaving = True
-        if self._uplink is not None and session.session_id in self._sessions:
-            self._uplink.leaving(session)
+        if self._leader_link is not None and session.session_id in self._sessions:
+            self._leader_link.node_leaving(session)
 
     def description_changed(self, session: AgentSession, description: types.NodeDescription) -> None:
         session.hello.description.CopyFrom(description)
-        if self._uplink is not None and session.session_id in self._sessions:
-            self._uplink.description_changed(session)
+        if self._leader_link is not None and session.session_id in self._sessions:
+            self._leader_link.description_changed(session)
 
-    def report(self, session: AgentSession, batch: dispatcher.StatusBatch) -> None:
+    def queue_statuses(self, session: AgentSession, batch: dispatcher.StatusBatch) -> None:
         """Queues the statuses that an agent reports.
 
         Raises ResourceExhausted if the queue is full, InvalidArgument if a status is too large.
@@ -225,22 +225,22 @@ class Dispatcher:
             for update in batch.updates
             if (task := tasks.get(update.task_id)) is None or task.node_id in ("", session.node_id)
         ]
-        self.statuses.offer(session.reporter, batch.sequence, session.node_id, own)
-        if self._uplink is not None:
-            self._uplink.statuses_queued()
+        self.statuses.add_report(session.reporter_name, batch.sequence, session.node_id, own)
+        if self._leader_link is not None:
+            self._leader_link.statuses_queued()
 
-    def programmed(self, session: AgentSession, index: int) -> None:
+    def record_applied_index(self, session: AgentSession, index: int) -> None:
         """Records that an agent has applied every change up to `index` to its tables."""
         session.acknowledged = max(session.acknowledged, index)
-        if self._uplink is not None:
-            self._uplink.programmed(session.node_id, session.programmed(self.mirrors.index))
+        if self._leader_link is not None:
+            self._leader_link.changes_applied(session.node_id, session.applied_index(self.assignments.index))
 
     def send_wanted_endpoints(self, session: AgentSession, interest: dispatcher.Interest) -> None:
         """Sends an agent all endpoints of the large services that it wants."""
-        index = self.catch_up()
-        changes = self.mirrors.samples.want(session.reader, wanted_groups(interest))
+        index = self.catch_up_with_store()
+        changes = self.assignments.samples.set_wanted_groups(session.reader, wanted_large_services(interest))
         if changes:
-            session.outbox.add(self.position[0], index, changes)
+            session.outbox.queue_assignments(self.log_position[0], index, changes)
 
     def sessions(self) -> list[AgentSession]:
         return list(self._sessions.values())
@@ -252,7 +252,7 @@ class Dispatcher:
 
     # --------------------------------------------------------------------------------------------------- the leader's side
 
-    def leader_alive(self, period: float | None = None) -> None:
+    def record_leader_heartbeat(self, period: float | None = None) -> None:
         """Records that a leader is alive. `period` is the heartbeat period in seconds that it chose.
 
         `has_leader` becomes true only if this manager's replica is current, because agents act on the node roles that
@@ -262,35 +262,35 @@ class Dispatcher:
         self._leader_beat.beat()
         had_one = self.has_leader
         if self._is_current():
-            self._leader_contact.heard(self.clock.monotonic())
+            self._leader_contact.record_heartbeat(self.clock.monotonic())
         if period is not None and period != self._period_from_leader:
             self._period_from_leader = period
             self._update_settings(())
         if not had_one:
             self.pulse.beat()
 
-    def dismiss(self) -> None:
+    def end_sessions_after_demotion(self) -> None:
         """Ends all sessions, because the leader says that this node was demoted or removed.
 
         This node's own agent must learn its new role. The other agents should find another manager without a timeout.
         """
         self.dismissed = True
-        self.end_all(dispatcher.SESSION_END_REASON_NO_LEADER, NO_MANAGER)
+        self.end_all_sessions(dispatcher.SESSION_END_REASON_NO_LEADER, NO_MANAGER)
 
-    def acknowledge(self, sequences: dict[str, int]) -> None:
+    def acknowledge_statuses(self, sequences: dict[str, int]) -> None:
         """Notifies agents that their task statuses are committed.
 
         `sequences` has the number of each session's last committed batch of statuses.
         """
         for reporter, sequence in sequences.items():
             if session := self._sessions.get(reporter.removeprefix("session/")):
-                session.outbox.acknowledge(sequence, urgent=not self._throttled)
+                session.outbox.queue_status_ack(sequence, urgent=not self._throttled)
 
-    def grant(self, session_id: str, leases: dispatcher.Leases) -> None:
+    def send_leases(self, session_id: str, leases: dispatcher.Leases) -> None:
         """Passes the leader's response to the agent that requested leases."""
         session = self._sessions.get(session_id)
         if session is not None:
-            session.outbox.leases(leases)
+            session.outbox.queue_leases(leases)
 
     def announce_watermark(self, index: int) -> None:
         """Notifies agents with stopping tasks that all live nodes have applied every change up to `index`."""
@@ -298,8 +298,8 @@ class Dispatcher:
             return
         self._watermark = index
         self._watermark_moved.beat()
-        for session in self._sessions_of(self.mirrors.stopping_nodes):
-            session.outbox.watermark(index, urgent=not self._throttled)
+        for session in self._sessions_of(self.assignments.stopping_nodes):
+            session.outbox.queue_watermark(index, urgent=not self._throttled)
 
     async def wait_for_watermark(self, index: int) -> None:
         """Returns when all live nodes have applied every change up to `index`. The caller sets the deadline."""
@@ -309,11 +309,11 @@ class Dispatcher:
         """Ends a session of this manager at the leader's request."""
         session = self._sessions.get(session_id)
         if session is not None:
-            session.outbox.end(end.reason, end.message)
+            session.outbox.end_session(end.reason, end.message)
 
-    def end_all(self, reason: dispatcher.SessionEndReason.ValueType, message: str) -> None:
+    def end_all_sessions(self, reason: dispatcher.SessionEndReason.ValueType, message: str) -> None:
         for session in self._sessions.values():
-            session.outbox.end(reason, message)
+            session.outbox.end_session(reason, message)
 
     # ---------------------------------------------------------------------------------------------------------- the loops
 
@@ -347,43 +347,43 @@ class Dispatcher:
 
     def _apply_events(self, events: Events) -> None:
         keys = None if events.changes is None else [(change.kind, change.id) for change in events.changes]
-        diff = self.mirrors.apply(events.snapshot, keys)
+        diff = self.assignments.apply(events.snapshot, keys)
         if diff is None:
             for session in self._sessions.values():
-                session.to_program = self.mirrors.index
-                session.outbox.resynchronise()
+                session.index_to_acknowledge = self.assignments.index
+                session.outbox.resend_all_assignments()
         else:
             self._distribute(diff)
             self._samples_changed |= diff.sampled
-        if self._samples_changed and self.mirrors.stopping_nodes:
+        if self._samples_changed and self.assignments.stopping_nodes:
             self._implicit_acks_due.set()
         if keys is None or any(kind in SETTINGS_KINDS for kind, _ in keys):
             node_ids = None if keys is None else [id_ for kind, id_ in keys if kind is kinds.NODE]
             self._update_settings(node_ids)
             self._end_sessions_of_removed_nodes(node_ids)
-        if self._uplink is not None:
-            self._uplink.mirrors_changed(diff)
+        if self._leader_link is not None:
+            self._leader_link.assignments_changed(diff)
         self.pulse.beat()
 
-    def _distribute(self, diff: MirrorDiff) -> None:
-        programming, epoch = diff.nodes_that_must_acknowledge(), self.position[0]
+    def _distribute(self, diff: AssignmentDiff) -> None:
+        programming, epoch = diff.nodes_that_must_acknowledge(), self.log_position[0]
         updates = [
             (session, changes, programming is None or session.node_id in programming or session.reader in diff.readers)
-            for session in self._sessions_of(diff.concerned())
-            if (changes := diff.of(session.node_id, session.reader))
+            for session in self._sessions_of(diff.affected_nodes())
+            if (changes := diff.changes_for_node(session.node_id, session.reader))
         ]
         if sum(not programs for _, _, programs in updates) >= LARGE_DEPLOYMENT:
             self._queue.throttle(self.clock.monotonic())
         throttled = self._throttled
         for session, changes, programs in updates:
             if programs:
-                session.to_program = diff.index
+                session.index_to_acknowledge = diff.index
             # New endpoints must not queue behind the tasks of a large deployment.
-            bulk = (diff.may_wait(changes) and not throttled) if programs else throttled
+            bulk = (diff.may_be_delayed(changes) and not throttled) if programs else throttled
             urgent = not bulk or session.node_id in diff.replacing
-            session.outbox.add(epoch, diff.index, changes, urgent=urgent, same_endpoints=not programs)
-            if self._watermark and self.mirrors.is_stopping(session.node_id):
-                session.outbox.watermark(self._watermark, urgent=urgent)
+            session.outbox.queue_assignments(epoch, diff.index, changes, urgent=urgent, same_endpoints=not programs)
+            if self._watermark and self.assignments.has_stopping_task(session.node_id):
+                session.outbox.queue_watermark(self._watermark, urgent=urgent)
 
     @property
     def _throttled(self) -> bool:
@@ -405,7 +405,7 @@ class Dispatcher:
                         await self._enqueued.wait()
             batch = self._queue.take(self.clock.monotonic())
             for outbox in batch:
-                outbox.release()
+                outbox.allow_sending()
             if len(batch) == BATCH:
                 await self._call_priority.yield_to_calls()
 
@@ -417,29 +417,29 @@ class Dispatcher:
         """
         while True:
             await self._implicit_acks_due.wait()
-            index = self.catch_up()
+            index = self.catch_up_with_store()
             self._implicit_acks_due.clear()
             self._samples_changed = False
-            if self._uplink is not None:
+            if self._leader_link is not None:
                 for session in self._sessions.values():
-                    self._uplink.programmed(session.node_id, session.programmed(index))
+                    self._leader_link.changes_applied(session.node_id, session.applied_index(index))
             await asyncio.sleep(IMPLICIT_ACK_INTERVAL)
             # The leader may have seen the changes in a batch with a later index.
-            if self._watermark < self.mirrors.index:
+            if self._watermark < self.assignments.index:
                 self._samples_changed = True
-                if self.mirrors.index > index and self.mirrors.stopping_nodes:
+                if self.assignments.index > index and self.assignments.stopping_nodes:
                     self._implicit_acks_due.set()
 
     def _complete_mirror(self, session: AgentSession) -> tuple[int, int, list[bytes]]:
-        index = self.catch_up()
-        fragments = self.mirrors.complete(session.node_id, session.held, session.reader)
+        index = self.catch_up_with_store()
+        fragments = self.assignments.all_assignments_of(session.node_id, session.held, session.reader)
         session.held = {}  # the digests describe the mirror before this set
-        return self.position[0], index, fragments
+        return self.log_position[0], index, fragments
 
     def _end_sessions_of_removed_nodes(self, node_ids: Iterable[str] | None) -> None:
         for session in self._sessions_of(node_ids):
             if session.node_id not in self.snapshot.nodes:
-                session.outbox.end(
+                session.outbox.end_session(
                     dispatcher.SESSION_END_REASON_REMOVED, f"node {session.node_id} was removed from the swarm"
                 )
 
@@ -448,10 +448,10 @@ class Dispatcher:
         if self._settings.update(self.snapshot, self.period):
             node_ids = None
         for session in self._sessions_of(node_ids):
-            settings = self._settings.of(session.node_id)
+            settings = self._settings.for_node(session.node_id)
             if settings != session.settings:
                 session.settings = settings
-                session.outbox.settings(settings)
+                session.outbox.queue_settings(settings)
 
     def _sessions_of(self, node_ids: Iterable[str] | None) -> list[AgentSession]:
         """The sessions of these nodes. None means all sessions."""
@@ -469,34 +469,36 @@ class Dispatcher:
         while True:
             leadership = self._leadership()
             if leadership.is_leader and leadership.ready:
-                self.leader_alive()
-            if not self._leader_contact.check(self.clock.monotonic(), self.period):
-                self.end_all(dispatcher.SESSION_END_REASON_NO_LEADER, "this manager knows no leader; try another one")
+                self.record_leader_heartbeat()
+            if not self._leader_contact.was_heard_ignoring_pauses(self.clock.monotonic(), self.period):
+                self.end_all_sessions(
+                    dispatcher.SESSION_END_REASON_NO_LEADER, "this manager knows no leader; try another one"
+                )
             timeout = LEADER_BEAT + BEAT_MARGIN if is_on_time else self.period / LEADERLESS_CHECKS
             if not (is_on_time := await self._leader_beat.within(timeout)):
                 self.check_leader()
 
     async def _follow_leadership(self) -> None:
-        """Runs the uplink, which takes the sessions' reports to the leader. Replaces it if the leadership changes."""
+        """Runs the leader_link, which takes the sessions' reports to the leader. Replaces it if the leadership changes."""
         while True:
             self._leadership_changed.clear()
             leadership = self._leadership()
-            uplink = self._make_uplink(self, leadership, self._previous_leader)
-            work = None if uplink is None else self._run_uplink(uplink, leadership)
+            leader_link = self._make_leader_link(self, leadership, self._previous_leader)
+            work = None if leader_link is None else self._run_leader_link(leader_link, leadership)
             try:
                 await run_until_leadership_changes(leadership, work, self._leadership, self._leadership_changed)
             finally:
-                self._uplink = None
+                self._leader_link = None
                 self._previous_leader = leadership.leader_id or self._previous_leader
 
-    async def _run_uplink(self, uplink: Uplink, leadership: Leadership) -> None:
+    async def _run_leader_link(self, leader_link: LeaderLink, leadership: Leadership) -> None:
         if leadership.is_leader:
             self._period_from_leader = None
-            self.leader_alive()
-        self._uplink = uplink
+            self.record_leader_heartbeat()
+        self._leader_link = leader_link
         for session in self._sessions.values():
-            uplink.session_started(session, resumed=True)
-            uplink.programmed(session.node_id, session.programmed(self.mirrors.index))
+            leader_link.session_started(session, resumed=True)
+            leader_link.changes_applied(session.node_id, session.applied_index(self.assignments.index))
         if self.statuses:
-            uplink.statuses_queued()
-        await uplink.run()
+            leader_link.statuses_queued()
+        await leader_link.run()

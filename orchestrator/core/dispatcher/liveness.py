@@ -83,7 +83,7 @@ class Liveness:
     def timeout(self) -> float:
         return MISSED_PERIODS * self.period
 
-    def expect(self, node_ids: Iterable[str], *, suspects: Collection[str] = ()) -> None:
+    def set_first_deadlines(self, node_ids: Iterable[str], *, suspects: Collection[str] = ()) -> None:
         """Sets the first deadlines of a new leader. `node_ids` are the nodes that the store shows as alive.
 
         The nodes in `suspects` get no grace period to reconnect.
@@ -93,9 +93,9 @@ class Liveness:
             grace = 0.0 if node_id in suspects else RECONNECT_GRACE
             self._deadlines.setdefault(node_id, self.started + self.timeout + grace)
         for node_id in suspects:
-            self.disconnected(node_id, self.started)
+            self.record_disconnect(node_id, self.started)
 
-    def heard(self, node_id: str, now: float, via: str = "") -> None:
+    def record_heartbeat(self, node_id: str, now: float, via: str = "") -> None:
         """Records a heartbeat from `node_id` through the manager `via`. An empty `via` means this manager."""
         self._deadlines[node_id] = now + self.timeout
         self._earliest = min(self._earliest, now + self.timeout)
@@ -104,7 +104,7 @@ class Liveness:
         self._broken.pop(node_id, None)
         self._refused.discard(node_id)
 
-    def refused(self, node_id: str) -> None:
+    def record_refused_session(self, node_id: str) -> None:
         """Records that the node's agent was refused a session.
 
         The node then gets no extra time for being slow, because more time would not bring its heartbeats.
@@ -112,16 +112,16 @@ class Liveness:
         if node_id in self._deadlines:
             self._refused.add(node_id)
 
-    def disconnected(self, node_id: str, now: float) -> None:
+    def record_disconnect(self, node_id: str, now: float) -> None:
         """Records that the connection with the node has ended."""
         if node_id in self._deadlines:
             self._broken.setdefault(node_id, now)
 
-    def manager_lost(self, manager_id: str, now: float) -> None:
+    def record_lost_follower(self, manager_id: str, now: float) -> None:
         """Gives the nodes of a follower whose connection broke time to find another manager.
 
         The follower's own node gets no grace period, because its silence is expected."""
-        self.disconnected(manager_id, now)
+        self.record_disconnect(manager_id, now)
         for node_id, via in self._via.items():
             if (
                 via != manager_id
@@ -133,15 +133,15 @@ class Liveness:
             self._in_grace.add(node_id)
             self._deadlines[node_id] = max(self._deadlines[node_id], now + self.timeout + RECONNECT_GRACE)
 
-    def known(self) -> list[str]:
-        """The nodes that `expire` watches."""
+    def watched_nodes(self) -> list[str]:
+        """The nodes that `take_expired_nodes` watches."""
         return list(self._deadlines)
 
-    def has_heard_all(self) -> bool:
+    def has_heard_from_all_nodes(self) -> bool:
         """Whether each node has been heard in this term, or is down."""
         return self._deadlines.keys() <= self._via.keys()
 
-    def forget(self, node_id: str) -> None:
+    def forget_node(self, node_id: str) -> None:
         """Stops watching the node."""
         self._deadlines.pop(node_id, None)
         self._via.pop(node_id, None)
@@ -156,7 +156,7 @@ class Liveness:
         for node_id, deadline in self._deadlines.items():
             self._deadlines[node_id] = max(deadline, now + longer)
 
-    def late(self, now: float) -> list[str]:
+    def late_nodes(self, now: float) -> list[str]:
         """The nodes to probe: those that have been silent for half of the timeout, and those without a connection."""
         limit = now + self.timeout / 2
         if limit < self._earliest:
@@ -178,7 +178,7 @@ class Liveness:
         self._checked_at = then - TICK
         return True
 
-    def expire(self, now: float, slow: Collection[str] = (), gone: Collection[str] = ()) -> list[str]:
+    def take_expired_nodes(self, now: float, slow: Collection[str] = (), gone: Collection[str] = ()) -> list[str]:
         """The nodes that have been silent for too long. Each is returned once, until it is heard again.
 
         `slow` are silent nodes whose agents are alive. `gone` are those whose hosts answer no probe.
@@ -189,7 +189,7 @@ class Liveness:
                 self._deadlines = {node_id: at + absence for node_id, at in self._deadlines.items()}
                 self._broken = {node_id: at + absence for node_id, at in self._broken.items()}
         self._checked_at = now
-        late, nodes = self.late(now), len(self._deadlines)
+        late, nodes = self.late_nodes(now), len(self._deadlines)
         slow = set(slow) - self._refused
         if len(slow) >= max(MASS_SILENCE_NODES, SLOW_SHARE * nodes):
             self._many_slow = now
@@ -212,7 +212,7 @@ class Liveness:
             return []
         down = [node_id for node_id in late if due(node_id) <= now]
         for node_id in down:
-            self.forget(node_id)
+            self.forget_node(node_id)
         return sorted(down)
 
 
@@ -227,15 +227,15 @@ class LeaderContact:
     _heard: float = -math.inf
     _checked: float | None = None
 
-    def heard(self, now: float) -> None:
+    def record_heartbeat(self, now: float) -> None:
         self._heard = max(self._heard, now)
 
-    def is_fresh(self, now: float, period: float) -> bool:
+    def was_heard_recently(self, now: float, period: float) -> bool:
         """Whether the leader's next heartbeat is at most two periods late."""
         return now - self._heard <= LEADER_BEAT + LEADERLESS_PERIODS * period
 
-    def check(self, now: float, period: float) -> bool:
-        """Whether the leader was heard recently, as `is_fresh`, but ignoring time in which this process did not run.
+    def was_heard_ignoring_pauses(self, now: float, period: float) -> bool:
+        """Whether the leader was heard recently, as `was_heard_recently`, but ignoring time in which this process did not run.
 
         Call it after each heartbeat, and LEADERLESS_CHECKS times in each period while they are missing. If a call is
         late, the process was paused and heard nothing.
@@ -244,4 +244,4 @@ class LeaderContact:
         if self._checked is not None and now - self._checked > LATE_TICKS * tick:
             self._heard += now - self._checked - tick
         self._checked = now
-        return self.is_fresh(now, period)
+        return self.was_heard_recently(now, period)

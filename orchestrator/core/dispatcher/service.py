@@ -21,7 +21,7 @@ from orchestrator.core.dispatcher.leader.slow_nodes import SlowNodes
 from orchestrator.core.dispatcher.relay.client import RelayClient
 from orchestrator.core.dispatcher.relay.server import RelayServicer
 from orchestrator.core.dispatcher.session_service import NodeRates, SessionServicer
-from orchestrator.core.dispatcher.sessions.uplink import Uplink
+from orchestrator.core.dispatcher.sessions.leader_link import LeaderLink
 from orchestrator.core.store import Store, Transactions
 from orchestrator.core.store.faults import STRICT, Faults
 
@@ -61,7 +61,7 @@ class DispatcherService:
             election_timeout=consensus.election_timeout,
             is_current=consensus.is_current,
             check_leader=consensus.check_leader,
-            make_uplink=self._make_uplink,
+            make_leader_link=self._make_leader_link,
             call_priority=transactions.call_priority,
             clock=clock,
             ids=ids,
@@ -79,13 +79,13 @@ class DispatcherService:
         """On the leader, whether each node has connected or is down. On a follower, whether it hears its leader."""
         if not self._consensus.leadership().is_leader:
             return self.hub.has_leader
-        return self._leader is not None and self._leader.has_heard_all()
+        return self._leader is not None and self._leader.has_heard_from_all_nodes()
 
     def _leader_side(self) -> LeaderSide | None:
         leadership = self._consensus.leadership()
         return self._leader if leadership.is_leader else None
 
-    def _make_uplink(self, hub: Dispatcher, leadership: Leadership, previous_leader: str) -> Uplink | None:
+    def _make_leader_link(self, hub: Dispatcher, leadership: Leadership, previous_leader: str) -> LeaderLink | None:
         self._leader = None
         if leadership.is_leader:
             if not leadership.ready:

@@ -8,7 +8,7 @@ An agent opens a stream and sends a hello. The manager admits it under these con
 * The agent's version may run beside this one.
 
 The agent then gets its settings and its complete mirror, and after that only changes. The dispatcher passes the agent's
-reports to the `Uplink`, so this module does not know whether this manager leads.
+reports to the `LeaderLink`, so this module does not know whether this manager leads.
 
 A node may start only a limited number of sessions and send a limited number of messages. A node that exceeds its limit
 must wait, and other nodes are not affected.
@@ -69,7 +69,7 @@ class Refusal:
 async def _next_messages(session: AgentSession) -> list[bytes]:
     try:
         async with asyncio.timeout(aligned(seconds_of(session.settings.keepalive_period))):
-            return await session.outbox.next()
+            return await session.outbox.next_messages()
     except TimeoutError:
         return [dispatcher.ManagerMessage(keepalive=dispatcher.Keepalive()).SerializeToString()]
 
@@ -96,7 +96,7 @@ class SessionServicer:
     def shut_down(self) -> None:
         """Ends all sessions and refuses new ones, so that the agents move to other managers."""
         self._closed = Refusal(dispatcher.SESSION_END_REASON_SHUTTING_DOWN, "this manager shuts down; try another one")
-        self._hub.end_all(self._closed.reason, self._closed.message)
+        self._hub.end_all_sessions(self._closed.reason, self._closed.message)
 
     def add_to(self, server: grpc.aio.Server) -> None:
         handler = grpc.stream_stream_rpc_method_handler(
@@ -153,7 +153,7 @@ class SessionServicer:
         wait = self._session_rate.take(node_id, self._hub.clock.monotonic())
         if wait:
             raise ResourceExhausted(f"node {node_id} began too many sessions; it may begin another in {wait:.0f} s")
-        session = self._hub.begin(node_id, hello)
+        session = self._hub.begin_session(node_id, hello)
         del hello  # the session has a smaller one
         reader = asyncio.create_task(self._read(session, source, requests, check_caller))
         try:
@@ -163,7 +163,7 @@ class SessionServicer:
                     return
                 messages.clear()  # a complete set is large, and the next message may be far off
         finally:
-            self._hub.finish(session)
+            self._hub.finish_session(session)
             await cancel_and_wait(reader)
 
     @staticmethod
@@ -190,10 +190,10 @@ class SessionServicer:
         if hub.session_count >= MAXIMUM_SESSIONS:
             raise ResourceExhausted(f"this manager holds {MAXIMUM_SESSIONS} sessions; try another one")
         seen = (hello.seen_epoch, hello.seen_index)
-        if not await hub.pulse.wait_until(lambda: hub.position >= seen, CATCH_UP_TIMEOUT):
+        if not await hub.pulse.wait_until(lambda: hub.log_position >= seen, CATCH_UP_TIMEOUT):
             return Refusal(
                 dispatcher.SESSION_END_REASON_STALE,
-                f"this manager is at {hub.position}, the node has seen {seen}; try another one",
+                f"this manager is at {hub.log_position}, the node has seen {seen}; try another one",
             )
         if await hub.pulse.wait_until(lambda: hub.snapshot.nodes.get(node_id) is not None, CATCH_UP_TIMEOUT):
             return None
@@ -207,7 +207,7 @@ class SessionServicer:
         """Raises FailedPrecondition if the agent would misread its assignments. The leader then records its version."""
         if is_too_old(hello.description):
             if not self._session_rate.take(node_id, self._hub.clock.monotonic()):
-                self._hub.refused(node_id, hello.description)
+                self._hub.report_outdated_agent(node_id, hello.description)
             raise agent_refusal(f"node {self._hub.snapshot.nodes.name_of(node_id)}")
 
     async def _read(
@@ -222,19 +222,19 @@ class SessionServicer:
         try:
             async for message in requests:
                 check_caller()
-                self._hub.alive(session)
+                self._hub.record_heartbeat(session)
                 await self._throttle(session.node_id, 1 + message.ByteSize() / MESSAGE_BYTES)
                 await self._handle(session, source, message)
         except ResourceExhausted as error:
-            outbox.end(dispatcher.SESSION_END_REASON_OVERLOADED, str(error))
+            outbox.end_session(dispatcher.SESSION_END_REASON_OVERLOADED, str(error))
         except SwarmError as error:
             log.warning("the session of node %s ends: %s", session.node_id, error)
-            outbox.end(dispatcher.SESSION_END_REASON_UNSPECIFIED, str(error))
+            outbox.end_session(dispatcher.SESSION_END_REASON_UNSPECIFIED, str(error))
         except Exception:
             log.exception("cannot handle a message of node %s", session.node_id)
             raise
         finally:
-            outbox.end(dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent's stream ended")
+            outbox.end_session(dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent's stream ended")
 
     async def _throttle(self, node_id: str, cost: float) -> None:
         """Waits while the node exceeds its message rate. Meanwhile gRPC stops reading from its stream."""
@@ -250,17 +250,17 @@ class SessionServicer:
             case "statuses":
                 await self._report(session, message.statuses)
             case "network_ack":
-                self._hub.programmed(session, message.network_ack.index)
+                self._hub.record_applied_index(session, message.network_ack.index)
             case "heartbeat" if message.heartbeat.lease_request:
-                self._hub.lease_requested(session, message.heartbeat.lease_request)
+                self._hub.request_leases(session, message.heartbeat.lease_request)
             case "interest":
                 self._hub.send_wanted_endpoints(session, message.interest)
             case "read_result":
-                session.take_result(message.read_result)
+                session.deliver_read_result(message.read_result)
             case "volume_report":
-                session.take_volume_report(message.volume_report)
+                session.store_volume_report(message.volume_report)
             case "leaving":
-                self._hub.leaving(session)
+                self._hub.report_leaving(session)
             case "description":
                 check_description(message.description)
                 check_move(self._hub.snapshot, session.node_id, message.description.address, source)
@@ -279,7 +279,7 @@ class SessionServicer:
         if len(batch.updates) > STATUS_BATCH_LIMIT:
             raise InvalidArgument(f"a batch of statuses holds at most {STATUS_BATCH_LIMIT}")
         while len(batch.updates) > STATUSES_PER_TURN:
-            self._hub.report(session, dispatcher.StatusBatch(updates=batch.updates[:STATUSES_PER_TURN]))
+            self._hub.queue_statuses(session, dispatcher.StatusBatch(updates=batch.updates[:STATUSES_PER_TURN]))
             del batch.updates[:STATUSES_PER_TURN]
             await asyncio.sleep(0)
-        self._hub.report(session, batch)
+        self._hub.queue_statuses(session, batch)

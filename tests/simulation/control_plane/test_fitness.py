@@ -4,7 +4,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.consensus import ConsensusStatus
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.dispatcher.leader.fitness import RECOVERY, RELAPSE_RECOVERY, Fitness
 from orchestrator.core.store import Update, copy_of
 from orchestrator.features.findings import Observed, all_findings
@@ -26,7 +26,7 @@ def said(world: World, node_id: str) -> str:
 
 def endpoints(world: World, service_id: str) -> set[str]:
     """The nodes to which a published port leads."""
-    found = (each.endpoint for each in complete(Mirrors(world.snapshot), "n3").objects.values())
+    found = (each.endpoint for each in complete(AssignmentTracker(world.snapshot), "n3").objects.values())
     return {each.node_id for each in found if each.serving and each.service_id == service_id}
 
 

@@ -34,7 +34,7 @@ async def receivers_during_a_deployment():
         world.store,
         node_id="m1",
         leadership=lambda: Leadership(1, "m1", True, True),
-        make_uplink=lambda *_: None,
+        make_leader_link=lambda *_: None,
         election_timeout=lambda: 1.0,
         is_current=lambda: True,
         check_leader=lambda: None,
@@ -45,9 +45,9 @@ async def receivers_during_a_deployment():
     running, outboxes = asyncio.create_task(StrictSupervisor().run(hub.loops())), {}
     await asyncio.sleep(1)
     for number in range(1, NODES + 1):
-        outboxes[f"n{number}"] = outbox = hub.begin(f"n{number}", dispatcher.SessionHello()).outbox
-        await outbox.next()
-    last = {name: asyncio.create_task(outboxes[name].next()) for name in ("n248", "n249", "n250")}
+        outboxes[f"n{number}"] = outbox = hub.begin_session(f"n{number}", dispatcher.SessionHello()).outbox
+        await outbox.next_messages()
+    last = {name: asyncio.create_task(outboxes[name].next_messages()) for name in ("n248", "n249", "n250")}
 
     async def deploy(part, nodes):
         await world.commit(*(Create(new_task(f"{part}-{name}", name)) for name in nodes))

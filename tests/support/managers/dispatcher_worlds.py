@@ -10,7 +10,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.dispatcher.assignments.wire import Key
 from orchestrator.core.store import Change, Create, Snapshot, Store, Transactions
 from orchestrator.manager.bootstrap import with_defaults
@@ -177,7 +177,7 @@ def key_of(change: dispatcher.AssignedObject) -> Key:  # noqa: PLR0911
     raise AssertionError(change)
 
 
-def complete(mirrors: Mirrors, node_id: str) -> ReferenceMirror:
+def complete(mirrors: AssignmentTracker, node_id: str) -> ReferenceMirror:
     mirror = ReferenceMirror()
-    mirror.take(wire.messages(mirrors.complete(node_id), epoch=1, index=mirrors.index, complete=True))
+    mirror.take(wire.messages(mirrors.all_assignments_of(node_id), epoch=1, index=mirrors.index, complete=True))
     return mirror

@@ -269,7 +269,7 @@ class NoStatuses:
 def hub() -> Any:
     """As much of a dispatcher as a relay without sessions looks at."""
     return SimpleNamespace(
-        node_id="m1", clock=SystemClock(), period=1.0, sessions=list, catch_up=lambda: 0, statuses=NoStatuses(),
-        mirrors=SimpleNamespace(index=0), session_count=0,
+        node_id="m1", clock=SystemClock(), period=1.0, sessions=list, catch_up_with_store=lambda: 0, statuses=NoStatuses(),
+        assignments=SimpleNamespace(index=0), session_count=0,
         election_timeout=lambda: 0.6,
     )  # fmt: skip

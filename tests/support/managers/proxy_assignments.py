@@ -8,8 +8,8 @@ from swarm.v1.routes_pb2 import Route
 from swarm.v1.site_certificates_pb2 import SiteCertificate, SiteCertificateSpec
 
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.diff import AssignmentDiff
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
 from tests.support.managers.dispatcher_worlds import BACK, World, complete, node, service
 
@@ -23,7 +23,7 @@ class Swarm:
         self.world = World()
         await self.world.initialize(0)
         nodes = [node(number, manager=number == 1) for number in (1, 2, 3)]
-        self.mirrors = Mirrors(await self.world.commit(*map(Create, nodes)))
+        self.mirrors = AssignmentTracker(await self.world.commit(*map(Create, nodes)))
         self.agents = {node_id: complete(self.mirrors, node_id) for node_id in NODES}
         _, self._watch = self.world.store.watch()
         return self
@@ -32,15 +32,17 @@ class Swarm:
     def snapshot(self) -> Snapshot:
         return self.world.store.snapshot()
 
-    async def commit(self, *changes: Change) -> MirrorDiff:
+    async def commit(self, *changes: Change) -> AssignmentDiff:
         await self.world.commit(*changes)
         events = self._watch.take()
         assert events is not None and events.changes is not None
         diff = self.mirrors.apply(events.snapshot, [(change.kind, change.id) for change in events.changes])
         assert diff is not None
-        fresh = Mirrors(events.snapshot)
+        fresh = AssignmentTracker(events.snapshot)
         for node_id, agent in self.agents.items():
-            agent.take(wire.messages(diff.of(node_id).values(), epoch=1, index=diff.index, complete=False))
+            agent.take(
+                wire.messages(diff.changes_for_node(node_id).values(), epoch=1, index=diff.index, complete=False)
+            )
             assert agent.objects == complete(self.mirrors, node_id).objects == complete(fresh, node_id).objects
         return diff
 

@@ -80,7 +80,7 @@ class Manager:
             swarm.store,
             node_id=name,
             leadership=view.leadership,
-            make_uplink=self.uplink,
+            make_leader_link=self.leader_link,
             election_timeout=view.election_timeout,
             is_current=view.is_current,
             check_leader=view.check_leader,
@@ -96,7 +96,7 @@ class Manager:
         self.tasks.append(self.swarm.loop.start(self.name, coroutine))
         return self.tasks[-1]
 
-    def uplink(self, hub, leadership, previous):
+    def leader_link(self, hub, leadership, previous):
         swarm = self.swarm
         if not leadership.is_leader:
             return RelayClient(hub, lambda: RelayChannel(swarm.managers[swarm.log.leader]), rng=swarm.rng)
@@ -143,24 +143,24 @@ class Host:
     async def converse(self, hub):
         """Runs in the manager's process, which reads nothing while it is starved of CPU."""
         description = types.NodeDescription(hostname=self.name, os="linux", fault=self.fault)
-        session = hub.begin(self.name, dispatcher.SessionHello(boot_id="boot", description=description))
+        session = hub.begin_session(self.name, dispatcher.SessionHello(boot_id="boot", description=description))
         beating = asyncio.create_task(self.beat(hub, session))
         try:
-            while messages := await session.outbox.next():
+            while messages := await session.outbox.next_messages():
                 for message in map(dispatcher.ManagerMessage.FromString, messages):
                     if self.reachable and not self.fault and message.HasField("assignments"):
                         await self.obey(hub, session, message.assignments)
         finally:
             beating.cancel()
-            hub.finish(session)
+            hub.finish_session(session)
 
     async def beat(self, hub, session):
         while self.reachable:
-            hub.alive(session)
+            hub.record_heartbeat(session)
             await asyncio.sleep(hub.period)
 
     async def obey(self, hub, session, assignments):
-        hub.programmed(session, assignments.index)
+        hub.record_applied_index(session, assignments.index)
         batch = dispatcher.StatusBatch(sequence=assignments.index)
         for change in assignments.changes:
             if not change.HasField("task"):
@@ -171,7 +171,7 @@ class Host:
             batch.updates.add(task_id=task.id, status=types.TaskStatus(state=state))
         if batch.updates:
             await asyncio.sleep(0.2)
-            hub.report(session, batch)
+            hub.queue_statuses(session, batch)
 
 
 class Swarm:

@@ -37,7 +37,7 @@ class FailoverNodes:
         self._volumes: dict[str, str] = {}  # id → name, of those with `failover`
         self._records: dict[str, _Record] = {}  # by the id of the service
 
-    def complete(self, node_id: str) -> list[bytes]:
+    def assignments_of(self, node_id: str) -> list[bytes]:
         """The serialized `FailoverImages` of all services whose images this node must fetch in advance."""
         return [record.fragment for record in self._records.values() if node_id in record.receivers]
 

@@ -16,17 +16,19 @@ class Needs:
     def __init__(self) -> None:
         self._reasons: dict[str, dict[Key, int]] = {}  # node → object → number of reasons
         self._holders: dict[Key, set[str]] = {}
-        self._before: dict[Key, dict[str, bool]] = {}  # object → node → whether it needed the object at the last `take`
+        self._before: dict[
+            Key, dict[str, bool]
+        ] = {}  # object → node → whether it needed the object at the last `take_changes`
 
-    def of(self, node_id: str) -> Collection[Key]:
+    def needed_by(self, node_id: str) -> Collection[Key]:
         """The objects that the node needs."""
         return self._reasons.get(node_id, ())
 
-    def holders(self, key: Key) -> Collection[str]:
+    def nodes_needing(self, key: Key) -> Collection[str]:
         """The nodes that need the object."""
         return self._holders.get(key, ())
 
-    def add(self, node_id: str, keys: Iterable[Key]) -> None:
+    def add_references(self, node_id: str, keys: Iterable[Key]) -> None:
         """Adds one reference from the node to each object."""
         for key in keys:
             reasons = self._reasons.setdefault(node_id, {})
@@ -35,7 +37,7 @@ class Needs:
                 self._holders.setdefault(key, set()).add(node_id)
                 self._before.setdefault(key, {}).setdefault(node_id, False)
 
-    def remove(self, node_id: str, keys: Iterable[Key]) -> None:
+    def remove_references(self, node_id: str, keys: Iterable[Key]) -> None:
         """Removes one reference from the node to each object. The reference must exist."""
         for key in keys:
             reasons = self._reasons[node_id]
@@ -50,13 +52,13 @@ class Needs:
                 del self._holders[key]
             self._before.setdefault(key, {}).setdefault(node_id, True)
 
-    def take(self) -> Iterator[tuple[Key, list[str], list[str]]]:
+    def take_changes(self) -> Iterator[tuple[Key, list[str], list[str]]]:
         """Returns the changes since the last call, as (object, nodes that now need it, nodes that no longer do)."""
         before, self._before = self._before, {}
         return (self._compare(key, nodes) for key, nodes in before.items())
 
     def _compare(self, key: Key, before: dict[str, bool]) -> tuple[Key, list[str], list[str]]:
-        holders = self.holders(key)
+        holders = self.nodes_needing(key)
         began = [node_id for node_id, needed in before.items() if not needed and node_id in holders]
         ceased = [node_id for node_id, needed in before.items() if needed and node_id not in holders]
         return key, began, ceased

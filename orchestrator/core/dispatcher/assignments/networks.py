@@ -42,8 +42,8 @@ class GroupChange:
     withdraws: bool = False  # an endpoint ceased to serve
 
 
-class NetworkContents:
-    """The serialized services and endpoints of each network. `take` ends a batch of changes."""
+class NetworkEndpoints:
+    """The serialized services and endpoints of each network. `take_changes` ends a batch of changes."""
 
     def __init__(self) -> None:
         self._shared: dict[str, SharedSection] = {}  # by network
@@ -52,11 +52,11 @@ class NetworkContents:
         self._changes: dict[str, Fragments] = {}
         self._group_changes: dict[NetworkGroup, GroupChange] = {}
 
-    def shared(self, network_id: str) -> SharedSection:
+    def common_section(self, network_id: str) -> SharedSection:
         """The services and endpoints that every node on the network holds: all but the endpoints of large services."""
         return self._shared.get(network_id) or SharedSection(network_id)
 
-    def large(self, network_id: str) -> Collection[NetworkGroup]:
+    def large_groups(self, network_id: str) -> Collection[NetworkGroup]:
         return self._large.get(network_id, {}).values()
 
     def put_service(self, network_id: str, service_id: str, service: dispatcher.ServiceEndpoint | None) -> None:
@@ -100,7 +100,7 @@ class NetworkContents:
             change.fragments[key], change.nodes[key] = sent, node_id
         return group, change
 
-    def take(
+    def take_changes(
         self, large_size: Callable[[NetworkGroup], int]
     ) -> tuple[dict[str, Fragments], dict[NetworkGroup, GroupChange]]:
         """Ends the batch, and returns two sets of changes since the last call.
@@ -146,7 +146,7 @@ class NetworkContents:
             self._changes.setdefault(network_id, {})[key] = change
 
     def _store(self, network_id: str, key: wire.Key, fragment: bytes | None) -> bytes | None:
-        section = self._shared[network_id] = self.shared(network_id)
+        section = self._shared[network_id] = self.common_section(network_id)
         change = section.put(key, fragment)
         if not section.fragments:
             del self._shared[network_id]

@@ -52,7 +52,7 @@ class Proxies:
         self._used = Needs()  # the secrets of each service
         self._secrets: set[Key] = set()
 
-    def complete(self, node_id: str) -> Iterable[bytes]:
+    def assignments_of(self, node_id: str) -> Iterable[bytes]:
         return self._held.fragments.values() if node_id in self._nodes else ()
 
     def apply(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> dict[str, Fragments]:
@@ -60,7 +60,7 @@ class Proxies:
         for service_id in self._touched_services(snapshot, touched):
             with self._guard(kinds.SERVICE, service_id):
                 self._follow_service(snapshot, service_id)
-        for key, _, _ in self._used.take():
+        for key, _, _ in self._used.take_changes():
             self._follow_secret(key)
         for id_ in touched.get(kinds.SITE_CERTIFICATE, ()):
             stored = snapshot.table(kinds.SITE_CERTIFICATE).get(id_)
@@ -85,11 +85,11 @@ class Proxies:
         for node_id, selected in is_selected.items():
             if selected and node_id not in self._nodes:
                 self._nodes.add(node_id)
-                self._needs.add(node_id, self._secrets)
+                self._needs.add_references(node_id, self._secrets)
                 sent[node_id] = self._held.fragments
             elif not selected and node_id in self._nodes:
                 self._nodes.remove(node_id)
-                self._needs.remove(node_id, self._secrets)
+                self._needs.remove_references(node_id, self._secrets)
                 sent[node_id] = {key: wire.removal_fragment(key) for key in (*self._held.fragments, *changes)}
         return sent
 
@@ -130,17 +130,17 @@ class Proxies:
             self._service_of.update({each.id: service_id for each in snapshot.revisions.of_service(service_id)})
             secrets = {(kinds.SECRET, secret.id) for secret in route_secrets(routed.routes)}
         self._put(RoutedService, service_id, routed)
-        self._used.remove(service_id, list(self._used.of(service_id)))
-        self._used.add(service_id, secrets)
+        self._used.remove_references(service_id, list(self._used.needed_by(service_id)))
+        self._used.add_references(service_id, secrets)
         (self._routed.discard if routed is None else self._routed.add)(service_id)
         (self._clones.add if clone else self._clones.discard)(service_id)
 
     def _follow_secret(self, key: Key) -> None:
-        is_used = bool(self._used.holders(key))
+        is_used = bool(self._used.nodes_needing(key))
         if is_used != (key in self._secrets):
             self._secrets ^= {key}
             for node_id in self._nodes:
-                (self._needs.add if is_used else self._needs.remove)(node_id, [key])
+                (self._needs.add_references if is_used else self._needs.remove_references)(node_id, [key])
 
     def _put(self, type_: Any, id_: str, message: Any) -> None:
         """Adds or replaces an object that proxy nodes hold. None removes the object."""

@@ -22,7 +22,7 @@ from itertools import chain
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.networks import GroupChange, NetworkContents, NetworkGroup
+from orchestrator.core.dispatcher.assignments.networks import GroupChange, NetworkEndpoints, NetworkGroup
 from orchestrator.core.dispatcher.assignments.sections import Digests
 from orchestrator.core.dispatcher.assignments.wire import Fragments
 
@@ -73,7 +73,7 @@ class _GroupReaders:
         self._key = wire.Key(dispatcher.ASSIGNED_KIND_LARGE_SERVICE, group.name)
         self._draw_again_if_grown(defaultdict(dict))
 
-    def notice(self, reader: SampleReader) -> Fragments:
+    def large_service_notice(self, reader: SampleReader) -> Fragments:
         """Builds the message that tells an agent that the service is large, and whether the agent has all endpoints."""
         group = self.group
         large = dispatcher.LargeService(
@@ -81,23 +81,23 @@ class _GroupReaders:
         )
         return {self._key: wire.change_fragment(dispatcher.AssignedObject(large_service=large))}
 
-    def admit(self, reader: SampleReader) -> Fragments:
+    def add_session(self, reader: SampleReader) -> Fragments:
         """Registers a session, and returns its first endpoints: all if it wants them, or else a sample."""
         endpoints = self.group.endpoints.fragments
         if reader.wants(self.group):
             self.whole.add(reader)
-            return endpoints | self.notice(reader)
+            return endpoints | self.large_service_notice(reader)
         self.backends[reader] = []
         own = {key: endpoints[key] for key in self.group.on_node.get(reader.node_id, ())}
-        return own | self._fill_sample(reader) | self.notice(reader)
+        return own | self._fill_sample(reader) | self.large_service_notice(reader)
 
-    def forget(self, reader: SampleReader) -> None:
+    def forget_session(self, reader: SampleReader) -> None:
         self.whole.discard(reader)
         self._short.pop(reader, None)
         for key in self.backends.pop(reader, ()):
             self._holders[key].remove(reader)
 
-    def dismiss(self, reader: SampleReader, change: GroupChange | None) -> Fragments:
+    def remove_session(self, reader: SampleReader, change: GroupChange | None) -> Fragments:
         """Forgets a session, and returns the removals of all endpoints that it held before `change`."""
         changed = change.nodes if change is not None else {}
         if reader in self.whole:
@@ -105,10 +105,12 @@ class _GroupReaders:
         else:
             held = [*self.backends[reader], *self.group.on_node.get(reader.node_id, ())]
             held += [key for key, node_id in changed.items() if node_id == reader.node_id]
-        self.forget(reader)
+        self.forget_session(reader)
         return {key: wire.removal_fragment(key) for key in (*held, self._key)}
 
-    def follow(self, change: GroupChange, readers: Mapping[str, list[SampleReader]], sent: FragmentsByReader) -> None:
+    def add_updates_for_change(
+        self, change: GroupChange, readers: Mapping[str, list[SampleReader]], sent: FragmentsByReader
+    ) -> None:
         """Adds to `sent` the updates that each session needs after the service's endpoints changed.
 
         `readers` has the sessions of each node.
@@ -128,7 +130,9 @@ class _GroupReaders:
                 sent[reader].update(self._fill_sample(reader))
         for reader in list(self.whole):
             wants = reader.wants(self.group)
-            sent[reader].update(change.fragments if wants else self.dismiss(reader, change) | self.admit(reader))
+            sent[reader].update(
+                change.fragments if wants else self.remove_session(reader, change) | self.add_session(reader)
+            )
 
     def _draw_again_if_grown(self, sent: FragmentsByReader) -> None:
         serving = len(self.group.serving)
@@ -163,42 +167,42 @@ class _GroupReaders:
 class Samples:
     """Decides which endpoints of large services each session (*reader*) gets.
 
-    A session gets updates from its call of `complete` until `forget`.
+    A session gets updates from its call of `register_session` until `forget_session`.
     """
 
-    def __init__(self, contents: NetworkContents, rng: random.Random) -> None:
+    def __init__(self, contents: NetworkEndpoints, rng: random.Random) -> None:
         self._contents = contents
         self._rng = rng
         self._readers: dict[str, list[SampleReader]] = {}  # by node
         self._audiences: dict[str, _GroupReaders] = {}  # by the name of the group
 
-    def complete(self, reader: SampleReader, network_ids: Iterable[str], held: Digests) -> list[bytes]:
+    def register_session(self, reader: SampleReader, network_ids: Iterable[str], held: Digests) -> list[bytes]:
         """Registers a session, and returns the endpoints of large services that it gets on these networks.
 
         `held` has the digests of what its agent holds already.
         """
-        self.forget(reader)
+        self.forget_session(reader)
         self._readers.setdefault(reader.node_id, []).append(reader)
         fragments: list[bytes] = []
-        for group in chain.from_iterable(map(self._contents.large, network_ids)):
+        for group in chain.from_iterable(map(self._contents.large_groups, network_ids)):
             audience = self._audience(group)
             if reader.wants(group):
                 audience.whole.add(reader)
-                fragments += [*group.endpoints.complete(held), *audience.notice(reader).values()]
+                fragments += [*group.endpoints.fragments_to_send(held), *audience.large_service_notice(reader).values()]
             else:
-                fragments += audience.admit(reader).values()
+                fragments += audience.add_session(reader).values()
         return fragments
 
-    def forget(self, reader: SampleReader) -> None:
+    def forget_session(self, reader: SampleReader) -> None:
         readers = self._readers.get(reader.node_id, [])
         if reader in readers:
             readers.remove(reader)
             if not readers:
                 del self._readers[reader.node_id]
             for audience in self._audiences.values():
-                audience.forget(reader)
+                audience.forget_session(reader)
 
-    def want(self, reader: SampleReader, names: set[str]) -> Fragments:
+    def set_wanted_groups(self, reader: SampleReader, names: set[str]) -> Fragments:
         """Records the large services whose endpoints the session wants in full, and returns the newly wanted endpoints.
 
         A service that is no longer wanted shrinks to a sample at its next change. Names on networks that the session's
@@ -209,11 +213,11 @@ class Samples:
         for name in names:
             audience = self._audiences.get(name)
             if audience is not None and reader in audience.backends:
-                audience.forget(reader)
-                fragments.update(audience.admit(reader))
+                audience.forget_session(reader)
+                fragments.update(audience.add_session(reader))
         return fragments
 
-    def follow(
+    def updates_after_batch(
         self,
         changes: Mapping[NetworkGroup, GroupChange],
         moves: NetworkJoinsAndLeaves,
@@ -224,7 +228,7 @@ class Samples:
         `nodes_on` returns the nodes of a network after the batch.
         """
         sent: FragmentsByReader = defaultdict(dict)
-        moved = chain.from_iterable(map(self._contents.large, {**moves.joined, **moves.left}))
+        moved = chain.from_iterable(map(self._contents.large_groups, {**moves.joined, **moves.left}))
         for group in dict.fromkeys((*changes, *moved)):
             audience, change = self._audience(group), changes.get(group)
             joined, left = moves.joined.get(group.network_id, []), moves.left.get(group.network_id, [])
@@ -233,16 +237,16 @@ class Samples:
             elif change is not None and not change.was_large:
                 self._keep_whole_group(audience, {*nodes_on(group.network_id), *left}.difference(joined), sent)
             for reader in self._readers_on(left):
-                sent[reader].update(audience.dismiss(reader, change))
+                sent[reader].update(audience.remove_session(reader, change))
             if not group.large:  # nodes that joined get the group with the network
                 for reader in (*audience.whole, *audience.backends):
-                    sent[reader].update(audience.dismiss(reader, change) | group.endpoints.fragments)
+                    sent[reader].update(audience.remove_session(reader, change) | group.endpoints.fragments)
                 del self._audiences[group.name]
                 continue
             if change is not None:
-                audience.follow(change, self._readers, sent)
+                audience.add_updates_for_change(change, self._readers, sent)
             for reader in self._readers_on(joined):
-                sent[reader].update(audience.admit(reader))
+                sent[reader].update(audience.add_session(reader))
         return {reader: fragments for reader, fragments in sent.items() if fragments}
 
     def _keep_whole_group(self, audience: _GroupReaders, node_ids: Iterable[str], sent: FragmentsByReader) -> None:
@@ -253,7 +257,7 @@ class Samples:
         for reader in self._readers_on(node_ids):
             reader.wanted.add(audience.group.name)
             audience.whole.add(reader)
-            sent[reader].update(audience.notice(reader))
+            sent[reader].update(audience.large_service_notice(reader))
 
     def _readers_on(self, node_ids: Iterable[str]) -> list[SampleReader]:
         return [reader for node_id in node_ids for reader in self._readers.get(node_id, ())]

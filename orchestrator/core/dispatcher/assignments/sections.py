@@ -35,7 +35,7 @@ class SharedSection:
         self.fragments[key] = fragment
         return fragment
 
-    def complete(self, held: Digests) -> Iterable[bytes]:
+    def fragments_to_send(self, held: Digests) -> Iterable[bytes]:
         """The section's serialized objects, for an agent that gets all its assignments anew.
 
         If the agent's digest in `held` is current, the result only tells the agent to keep the section.
@@ -50,8 +50,8 @@ class SharedSection:
             self._packed = wire.compress_fragments(self.fragments.values())
         return self._packed
 
-    def complete_without(self, key: wire.Key, held: Digests) -> Iterable[bytes]:
-        """Like `complete`, but without one object. Only one node gets this, so it is not compressed."""
+    def fragments_to_send_without(self, key: wire.Key, held: Digests) -> Iterable[bytes]:
+        """Like `fragments_to_send`, but without one object. Only one node gets this, so it is not compressed."""
         others = self.fragments.copy()
         others.pop(key, None)
         if self.name in held and held[self.name] == digest(others.values()):

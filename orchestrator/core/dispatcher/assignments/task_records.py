@@ -18,10 +18,10 @@ from swarm.specs.templates import values_of
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.diff import AssignmentDiff
 from orchestrator.core.dispatcher.assignments.endpoints import EndpointPhase, awaits_health, endpoints_of, phase_of
-from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
-from orchestrator.core.dispatcher.assignments.networks import NetworkContents
+from orchestrator.core.dispatcher.assignments.networks import NetworkEndpoints
 from orchestrator.core.store import Key, Snapshot, copy_of, kinds
 from orchestrator.core.store.collector import acyclic
 from orchestrator.core.store.faults import Faults
@@ -62,7 +62,7 @@ class TaskRecords:
     It registers the objects that they use in `needs`, and their endpoints in `contents`.
     """
 
-    def __init__(self, needs: Needs, contents: NetworkContents, ingress_id: str, faults: Faults) -> None:
+    def __init__(self, needs: Needs, contents: NetworkEndpoints, ingress_id: str, faults: Faults) -> None:
         self._faults = faults
         self._again: set[str] = set()  # the tasks that the last batch set aside
         self._needs = needs
@@ -83,7 +83,7 @@ class TaskRecords:
         return self._stopping.keys()
 
     def apply(
-        self, snapshot: Snapshot, task_ids: Iterable[str], node_ids: Iterable[str], diff: MirrorDiff | None
+        self, snapshot: Snapshot, task_ids: Iterable[str], node_ids: Iterable[str], diff: AssignmentDiff | None
     ) -> None:
         """Updates the records for these tasks and nodes, which may have changed. Adds the agents' updates to `diff`."""
         tasks = snapshot.tasks
@@ -125,7 +125,7 @@ class TaskRecords:
                 del self._tallies[service_id]
         self._counted, self._uses = {}, {}
 
-    def _apply(self, snapshot: Snapshot, task_id: str, task: types.Task | None, diff: MirrorDiff | None) -> None:
+    def _apply(self, snapshot: Snapshot, task_id: str, task: types.Task | None, diff: AssignmentDiff | None) -> None:
         old = self._records.get(task_id)
         node_id = task.node_id if task is not None else ""
         is_live, is_suspect = node_id in self._live_nodes, node_id in self._suspect_nodes
@@ -157,14 +157,14 @@ class TaskRecords:
     def _replace(self, task_id: str, old: _Record | None, new: _Record) -> None:
         self._records[task_id] = new
         if old is None or old.uses is not new.uses:
-            self._needs.add(new.node_id, new.uses.needs)
+            self._needs.add_references(new.node_id, new.uses.needs)
             if old is not None:
                 self._release(task_id, old, kept=new.uses.networks)
         if old is not None:
             self._count(task_id, old, -1)
         self._count(task_id, new, 1)
 
-    def _remove(self, task_id: str, old: _Record, diff: MirrorDiff | None) -> None:
+    def _remove(self, task_id: str, old: _Record, diff: AssignmentDiff | None) -> None:
         del self._records[task_id]
         self._release(task_id, old, kept=())
         self._count(task_id, old, -1)
@@ -173,7 +173,7 @@ class TaskRecords:
             diff.nodes.setdefault(old.node_id, {})[key] = wire.removal_fragment(key)
 
     def _release(self, task_id: str, old: _Record, *, kept: tuple[str, ...]) -> None:
-        self._needs.remove(old.node_id, old.uses.needs)
+        self._needs.remove_references(old.node_id, old.uses.needs)
         for network_id in old.uses.networks:
             if network_id not in kept:
                 self._contents.remove_endpoint(network_id, old.uses.service_id, task_id, old.node_id)

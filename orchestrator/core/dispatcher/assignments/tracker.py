@@ -14,8 +14,8 @@ A node's *mirror* contains:
 * every other node, as a peer;
 * the mesh, if the swarm has one.
 
-`Mirrors` keeps the mirrors of the whole cluster. It serializes each endpoint, service and peer once, and all sessions
-share the bytes. `Mirrors.apply` turns a batch of store events into one `MirrorDiff`, and each session picks its parts.
+`AssignmentTracker` keeps the mirrors of the whole cluster. It serializes each endpoint, service and peer once, and all sessions
+share the bytes. `AssignmentTracker.apply` turns a batch of store events into one `AssignmentDiff`, and each session picks its parts.
 So a change costs in proportion to the number of nodes that it affects.
 
 If deriving something from an object raises, the nodes keep what they had of it (`Faults`). They always get their tasks.
@@ -33,6 +33,7 @@ from swarm.rules.assignment_digests import peer_section
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.core.dispatcher.assignments import wire
+from orchestrator.core.dispatcher.assignments.diff import AssignmentDiff
 from orchestrator.core.dispatcher.assignments.endpoints import (
     attached_containers,
     is_assigned,
@@ -41,9 +42,8 @@ from orchestrator.core.dispatcher.assignments.endpoints import (
 )
 from orchestrator.core.dispatcher.assignments.failover_images import FailoverNodes
 from orchestrator.core.dispatcher.assignments.large_services import Threshold
-from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.core.dispatcher.assignments.needs import STEP, Needs
-from orchestrator.core.dispatcher.assignments.networks import GroupChange, NetworkContents, NetworkGroup
+from orchestrator.core.dispatcher.assignments.networks import GroupChange, NetworkEndpoints, NetworkGroup
 from orchestrator.core.dispatcher.assignments.objects import fragment_of, wire_key
 from orchestrator.core.dispatcher.assignments.proxies import Proxies
 from orchestrator.core.dispatcher.assignments.samples import NetworkJoinsAndLeaves, SampleReader, Samples
@@ -55,7 +55,7 @@ from orchestrator.core.store import Key, Kind, Snapshot, kinds
 from orchestrator.core.store.faults import STRICT, Faults
 
 
-class Mirrors:
+class AssignmentTracker:
     """The assignments of all nodes at one snapshot.
 
     A node's *mirror* is the set of objects that its agent must hold.
@@ -78,7 +78,7 @@ class Mirrors:
         self.snapshot, self._is_whole = snapshot, False
         self._ingress_id, self._default_id = _special_networks(snapshot)
         self._needs = Needs()
-        self._contents = NetworkContents()
+        self._contents = NetworkEndpoints()
         self.samples = Samples(self._contents, self._rng)
         self._tasks = TaskRecords(self._needs, self._contents, self._ingress_id, self._faults)
         self._proxies = Proxies(self._needs, self._faults)
@@ -101,8 +101,8 @@ class Mirrors:
             kinds.CREDENTIAL,
         ]
         self._follow({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
-        self._needs.take()
-        self._contents.take(self._large_size)
+        self._needs.take_changes()
+        self._contents.take_changes(self._large_size)
         self._end_round()
 
     def _end_round(self) -> None:
@@ -114,7 +114,7 @@ class Mirrors:
             return self._threshold.large_size(self.snapshot, group)
         return group.size
 
-    def apply(self, snapshot: Snapshot, keys: Collection[Key] | None) -> MirrorDiff | None:
+    def apply(self, snapshot: Snapshot, keys: Collection[Key] | None) -> AssignmentDiff | None:
         """Updates the mirrors to `snapshot`. `keys` names the objects that may have changed, or is None if events were
         lost.
 
@@ -130,7 +130,7 @@ class Mirrors:
                 self._rebuild(snapshot)
             return None
         self.snapshot, self._is_whole = snapshot, False  # an exception outside of the guards leaves them half updated
-        diff = MirrorDiff(snapshot.index)
+        diff = AssignmentDiff(snapshot.index)
         for kind, ids in touched.items():
             if kind.named_by is not None or kind in (kinds.SERVICE_LOGINS, kinds.IMAGE):
                 for id_ in ids:
@@ -138,7 +138,7 @@ class Mirrors:
         self._follow(touched, diff)
         if kinds.CLUSTER in touched:
             self._follow_mesh(diff)
-        diff.networks, large = self._contents.take(self._large_size)
+        diff.networks, large = self._contents.take_changes(self._large_size)
         self._send_networks(touched.get(kinds.NETWORK, ()), diff)
         moves = self._send_needs(diff)
         self._send_samples(large, moves, diff)
@@ -147,33 +147,39 @@ class Mirrors:
 
     # ----------------------------------------------------------------------------------------- queries of a session
 
-    def complete(self, node_id: str, held: Digests | None = None, reader: SampleReader | None = None) -> list[bytes]:
+    def all_assignments_of(
+        self, node_id: str, held: Digests | None = None, reader: SampleReader | None = None
+    ) -> list[bytes]:
         """All assignments of the node, serialized. `held` has the digests of the sections that its agent has already.
 
         The endpoints of large services are included only if a `reader` is given. Later diffs then have that reader's
         changes, until `samples` forgets it.
         """
         network_ids, held = sorted(self.networks_of(node_id)), held or {}
-        fragments = self.samples.complete(reader, network_ids, held) if reader is not None else []
+        fragments = self.samples.register_session(reader, network_ids, held) if reader is not None else []
         for network_id in network_ids:
             fragments.append(fragment_of(self.snapshot, (kinds.NETWORK, network_id)))
-            fragments += self._contents.shared(network_id).complete(held)
+            fragments += self._contents.common_section(network_id).fragments_to_send(held)
         own = peer_section(node_id)
         for name, peers in self._peers.items():
-            fragments += peers.complete_without(wire.peer_key(node_id), held) if name == own else peers.complete(held)
+            fragments += (
+                peers.fragments_to_send_without(wire.peer_key(node_id), held)
+                if name == own
+                else peers.fragments_to_send(held)
+            )
         if self._mesh is not None:
             fragments.append(self._mesh)
-        for key in self._needs.of(node_id):
+        for key in self._needs.needed_by(node_id):
             if key[0] is not kinds.NETWORK:
                 fragments += self._content(key).values()
-        fragments += self._proxies.complete(node_id)
-        fragments += self._failover_nodes.complete(node_id)
+        fragments += self._proxies.assignments_of(node_id)
+        fragments += self._failover_nodes.assignments_of(node_id)
         fragments += [wire.task_fragment(task) for task in self.snapshot.tasks.on_node(node_id) if is_assigned(task)]
         return fragments
 
     def networks_of(self, node_id: str) -> set[str]:
         """The networks that the node must set up."""
-        networks = {id_ for kind, id_ in self._needs.of(node_id) if kind is kinds.NETWORK}
+        networks = {id_ for kind, id_ in self._needs.needed_by(node_id) if kind is kinds.NETWORK}
         if self._ingress_id:
             networks.add(self._ingress_id)
         return networks
@@ -183,12 +189,12 @@ class Mirrors:
         """The nodes that have a stopping task. Their agents wait until all live nodes have withdrawn its endpoints."""
         return self._tasks.stopping_nodes
 
-    def is_stopping(self, node_id: str) -> bool:
+    def has_stopping_task(self, node_id: str) -> bool:
         return node_id in self._tasks.stopping_nodes
 
     # ------------------------------------------------------------------------------------------ following the store
 
-    def _follow(self, touched: Mapping[Kind[Any], list[str]], diff: MirrorDiff | None) -> None:
+    def _follow(self, touched: Mapping[Kind[Any], list[str]], diff: AssignmentDiff | None) -> None:
         node_ids = touched.get(kinds.NODE, ())
         for node_id in node_ids:
             with self._guard(kinds.NODE, node_id):
@@ -210,7 +216,7 @@ class Mirrors:
             if diff is not None:
                 _send(fragments, [node_id], diff)
 
-    def _follow_peer(self, node_id: str, diff: MirrorDiff | None) -> None:
+    def _follow_peer(self, node_id: str, diff: AssignmentDiff | None) -> None:
         node = self.snapshot.nodes.get(node_id)
         peer = peer_of(node) if node is not None else None
         fragment = wire.change_fragment(dispatcher.AssignedObject(peer=peer)) if peer is not None else None
@@ -219,11 +225,11 @@ class Mirrors:
         if change is not None and diff is not None:
             diff.all_nodes[key] = change
 
-    def _follow_mesh(self, diff: MirrorDiff) -> None:
+    def _follow_mesh(self, diff: AssignmentDiff) -> None:
         before, self._mesh = self._mesh, wire.mesh_fragment(self.snapshot.cluster)
         if self._mesh != before:
             diff.all_nodes[wire.MESH] = self._mesh or wire.removal_fragment(wire.MESH)
-            diff.programs_all = True  # so it does not wait behind a large deployment
+            diff.all_must_acknowledge = True  # so it does not wait behind a large deployment
 
     def _follow_attachments(self, node_id: str) -> None:
         """Updates the standalone containers of this node. The node needs their networks."""
@@ -238,16 +244,18 @@ class Mirrors:
             self._contents.put_service(network_id, container_id, name)
         if after:
             self._attachments[node_id] = after
-        self._needs.add(node_id, [(kinds.NETWORK, network_id) for network_id, _ in after - before])
-        self._needs.remove(node_id, [(kinds.NETWORK, network_id) for network_id, _ in before - after])
+        self._needs.add_references(node_id, [(kinds.NETWORK, network_id) for network_id, _ in after - before])
+        self._needs.remove_references(node_id, [(kinds.NETWORK, network_id) for network_id, _ in before - after])
 
     def _follow_volumes(self, volume_ids: Iterable[str], node_ids: Iterable[str]) -> None:
         """Updates which nodes need the given volumes and those that the given nodes report."""
-        for volume_id, (before, after) in self._volume_places.observe(self.snapshot, volume_ids, node_ids).items():
+        for volume_id, (before, after) in self._volume_places.update_locations(
+            self.snapshot, volume_ids, node_ids
+        ).items():
             for node_id in before - after:
-                self._needs.remove(node_id, [(kinds.VOLUME, volume_id)])
+                self._needs.remove_references(node_id, [(kinds.VOLUME, volume_id)])
             for node_id in after - before:
-                self._needs.add(node_id, [(kinds.VOLUME, volume_id)])
+                self._needs.add_references(node_id, [(kinds.VOLUME, volume_id)])
 
     def _follow_image(self, digest: str) -> None:
         image = self.snapshot.table(kinds.IMAGE).get(digest)
@@ -256,9 +264,9 @@ class Mirrors:
         if after:
             self._image_holders[digest] = after
         for node_id in before - after:
-            self._needs.remove(node_id, [(kinds.IMAGE, digest)])
+            self._needs.remove_references(node_id, [(kinds.IMAGE, digest)])
         for node_id in after - before:
-            self._needs.add(node_id, [(kinds.IMAGE, digest)])
+            self._needs.add_references(node_id, [(kinds.IMAGE, digest)])
 
     def _follow_service(self, service_id: str) -> None:
         service = self.snapshot.services.get(service_id)
@@ -274,45 +282,45 @@ class Mirrors:
 
     # --------------------------------------------------------------------------------------------- filling the diff
 
-    def _send_object(self, key: Key, diff: MirrorDiff) -> None:
+    def _send_object(self, key: Key, diff: AssignmentDiff) -> None:
         """Sends a changed or removed object to the nodes that hold it."""
-        holders = self._needs.holders(key)
+        holders = self._needs.nodes_needing(key)
         if holders:
             _send({wire_key(key): fragment_of(self.snapshot, key)}, holders, diff)
 
-    def _send_networks(self, changed_ids: Iterable[str], diff: MirrorDiff) -> None:
+    def _send_networks(self, changed_ids: Iterable[str], diff: AssignmentDiff) -> None:
         for network_id in changed_ids:
             fragment = fragment_of(self.snapshot, (kinds.NETWORK, network_id))
             diff.networks.setdefault(network_id, {})[wire.network_key(network_id)] = fragment
         if self._ingress_id in diff.networks:
             diff.all_nodes.update(diff.networks.pop(self._ingress_id))
-            diff.programs_all = True
+            diff.all_must_acknowledge = True
         for network_id in diff.networks:
             # Copy the set, because the diff may be read after the next batch was applied.
-            diff.network_nodes[network_id] = set(self._needs.holders((kinds.NETWORK, network_id)))
+            diff.network_nodes[network_id] = set(self._needs.nodes_needing((kinds.NETWORK, network_id)))
 
     def _send_samples(
-        self, large: Mapping[NetworkGroup, GroupChange], moves: NetworkJoinsAndLeaves, diff: MirrorDiff
+        self, large: Mapping[NetworkGroup, GroupChange], moves: NetworkJoinsAndLeaves, diff: AssignmentDiff
     ) -> None:
-        diff.readers, diff.sampled = self.samples.follow(large, moves, self._nodes_on), bool(large)
+        diff.readers, diff.sampled = self.samples.updates_after_batch(large, moves, self._nodes_on), bool(large)
         for network_id in {group.network_id for group, change in large.items() if change.withdraws}:
             if network_id == self._ingress_id:
-                diff.programs_all = True
+                diff.all_must_acknowledge = True
             else:
                 diff.network_nodes[network_id] = set(self._nodes_on(network_id))
 
     def _nodes_on(self, network_id: str) -> Collection[str]:
         if network_id == self._ingress_id:
             return list(self.snapshot.nodes.ids())
-        return self._needs.holders((kinds.NETWORK, network_id))
+        return self._needs.nodes_needing((kinds.NETWORK, network_id))
 
-    def _send_needs(self, diff: MirrorDiff) -> NetworkJoinsAndLeaves:
+    def _send_needs(self, diff: AssignmentDiff) -> NetworkJoinsAndLeaves:
         """Sends each node the objects that it now needs, and removes those that it no longer needs.
 
         A network is added and removed together with its endpoints and services.
         """
         moves = NetworkJoinsAndLeaves()
-        for key, began, ceased in self._needs.take():
+        for key, began, ceased in self._needs.take_changes():
             if key == (kinds.NETWORK, self._ingress_id) or not (began or ceased):
                 continue
             is_network = key[0] is kinds.NETWORK
@@ -335,11 +343,11 @@ class Mirrors:
             return {}
         content = {wire_key(key): fragment_of(self.snapshot, key)}
         if key[0] is kinds.NETWORK:
-            content.update(self._contents.shared(key[1]).fragments)
+            content.update(self._contents.common_section(key[1]).fragments)
         return content
 
 
-def _send(fragments: Fragments, node_ids: Iterable[str], diff: MirrorDiff) -> None:
+def _send(fragments: Fragments, node_ids: Iterable[str], diff: AssignmentDiff) -> None:
     if not fragments:
         return
     for node_id in node_ids:

@@ -16,7 +16,7 @@ from orchestrator.core.store.tables import reported_volumes
 
 
 class VolumeLocations:
-    """The nodes of each volume, by volume id. Keep it up to date with `observe`."""
+    """The nodes of each volume, by volume id. Keep it up to date with `update_locations`."""
 
     def __init__(self, faults: Faults) -> None:
         self._faults = faults
@@ -24,7 +24,7 @@ class VolumeLocations:
         self._holders: dict[str, set[str]] = {}  # name → the nodes that report it
         self._locations: dict[str, frozenset[str]] = {}  # volume → nodes
 
-    def observe(
+    def update_locations(
         self, snapshot: Snapshot, volume_ids: Iterable[str], node_ids: Iterable[str]
     ) -> Mapping[str, tuple[frozenset[str], frozenset[str]]]:
         """Updates the locations for these changed volumes and nodes.

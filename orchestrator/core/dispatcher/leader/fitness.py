@@ -54,7 +54,7 @@ class Fitness:
         self._good_since: dict[str, float] = {}
         self._recovered_at: dict[str, float] = {}  # wall clock
 
-    def heard(self, node_id: str, steady: float) -> None:
+    def record_heartbeat(self, node_id: str, steady: float) -> None:
         if self._suspicions:
             self._heard_at[node_id] = steady
 
@@ -63,10 +63,10 @@ class Fitness:
         """Whether no node had a fault or a verdict in the last step."""
         return not self._concerned
 
-    def out_of_service(self) -> list[str]:
+    def nodes_out_of_service(self) -> list[str]:
         return [node.id for node in self._concerned[:MAX_JUDGED] if is_out_of_service(node)]
 
-    def step(self, snapshot: Snapshot, now: float, steady: float) -> dict[str, Unfitness | None]:
+    def judge_nodes(self, snapshot: Snapshot, now: float, steady: float) -> dict[str, Unfitness | None]:
         """Judges the nodes, and returns the verdicts that differ from the stored ones, by node id.
 
         None means that the node is fit again.
@@ -144,7 +144,7 @@ class Fitness:
         """Whether the node must stay in service despite its fault.
 
         If more than a third of the live nodes report a fault, it has a common cause, and no further node is taken out."""
-        taken_out = self.out_of_service()
+        taken_out = self.nodes_out_of_service()
         if node.id in taken_out:
             return taken_out.index(node.id) >= len(snapshot.nodes) // 3
         if 3 * len(self._concerned) > len(snapshot.nodes.ids_in(NODE_STATE_READY)) + len(taken_out):

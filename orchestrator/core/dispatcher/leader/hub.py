@@ -25,7 +25,7 @@ from swarm.rules.upgrade_routes import agent_refusal, is_too_old
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
+from orchestrator.core.dispatcher.assignments.diff import AssignmentDiff
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.leader.fitness import Fitness
 from orchestrator.core.dispatcher.leader.leases import LeaseGranter, Reply
@@ -62,15 +62,15 @@ class RelayedManager(Protocol):
     manager_id: str
     number: int  # unique for each connection within this process
 
-    def acknowledge(self, sequence: int) -> None: ...
+    def acknowledge_statuses(self, sequence: int) -> None: ...
 
-    def watermark(self, index: int) -> None: ...
+    def send_watermark(self, index: int) -> None: ...
 
-    def supersede(self, node_id: str, session_id: str, end: dispatcher.SessionEnd) -> None: ...
+    def end_session(self, node_id: str, session_id: str, end: dispatcher.SessionEnd) -> None: ...
 
-    def alive(self, period: float, now: float) -> None: ...
+    def send_heartbeat(self, period: float, now: float) -> None: ...
 
-    def grant(self, session_id: str, leases: dispatcher.Leases) -> None: ...
+    def send_leases(self, session_id: str, leases: dispatcher.Leases) -> None: ...
 
     def close(self) -> None:
         """Ends the connection. The follower then opens another one."""
@@ -79,7 +79,7 @@ class RelayedManager(Protocol):
 class LeaderSide:
     """The part of the dispatcher that runs on the leader, and writes node states and task statuses to the store.
 
-    It receives the reports of this manager's sessions as their `Uplink`, and the reports that followers relay.
+    It receives the reports of this manager's sessions as their `LeaderLink`, and the reports that followers relay.
     """
 
     def __init__(
@@ -94,7 +94,7 @@ class LeaderSide:
         self._liveness = Liveness(hub.preferred_period(), now)
         self._fitness = Fitness()
         self._acknowledgements = AcknowledgementTable()
-        self._applied_index = hub.mirrors.index
+        self._applied_index = hub.assignments.index
         self._intents = NodeIntents()
         self._leases = LeaseGranter(lambda timeout: transactions.barrier(timeout=timeout), hub.store_snapshot)
         self._down: set[str] = set()  # nodes that this leader declared down
@@ -115,10 +115,10 @@ class LeaderSide:
         ready = [node.id for node in self._hub.snapshot.nodes if node.status.state == types.NODE_STATE_READY]
         suspects = {self._previous_leader} - {self._hub.node_id}
         unfit = [node.id for node in self._hub.snapshot.nodes if is_out_of_service(node)]
-        self._liveness.expect(ready + unfit, suspects=suspects)
+        self._liveness.set_first_deadlines(ready + unfit, suspects=suspects)
         self._down = set(self._hub.snapshot.nodes.ids_in(types.NODE_STATE_DOWN)).difference(unfit)
         for node_id in ready:
-            self._acknowledgements.expect(node_id, self._hub.mirrors.index)
+            self._acknowledgements.add_node(node_id, self._hub.assignments.index)
             self._expected[node_id] = now + self._liveness.period
 
     @property
@@ -126,42 +126,42 @@ class LeaderSide:
         """The current heartbeat period in seconds."""
         return self._liveness.period
 
-    def has_heard_all(self) -> bool:
-        return self._liveness.has_heard_all()
+    def has_heard_from_all_nodes(self) -> bool:
+        return self._liveness.has_heard_from_all_nodes()
 
     # ------------------------------------------------------------------------------------------ this manager's sessions
 
     def session_started(self, session: AgentSession, *, resumed: bool) -> None:
         self.register_session(session.node_id, session.session_id, session.hello, via="", resumed=resumed)
         if session.leaving:
-            self.leaving(session)
+            self.node_leaving(session)
 
     def session_ended(self, session: AgentSession) -> None:
         self.unregister_session(session.node_id, session.session_id)
 
-    def leaving(self, session: AgentSession) -> None:
+    def node_leaving(self, session: AgentSession) -> None:
         self.node_left(session.node_id, session.session_id)
 
     def description_changed(self, session: AgentSession) -> None:
         self.update_description(session.node_id, session.session_id, session.hello.description)
 
-    def alive(self, node_id: str) -> None:
-        self.heard(node_id)
+    def heartbeat_received(self, node_id: str) -> None:
+        self.record_heartbeat(node_id)
 
     def lease_requested(self, session: AgentSession, request: int) -> None:
-        reply = partial(self._hub.grant, session.session_id)
+        reply = partial(self._hub.send_leases, session.session_id)
         self.request_lease(session.node_id, session.session_id, request, reply)
 
-    def programmed(self, node_id: str, index: int) -> None:
-        self._acknowledgements.acknowledged(node_id, index)
+    def changes_applied(self, node_id: str, index: int) -> None:
+        self._acknowledgements.record_acknowledgement(node_id, index)
         self._watermark_stale.set()
 
-    def mirrors_changed(self, diff: MirrorDiff | None) -> None:
+    def assignments_changed(self, diff: AssignmentDiff | None) -> None:
         snapshot = self._hub.snapshot
-        index = self._hub.mirrors.index
+        index = self._hub.assignments.index
         concerned = None if diff is None else diff.nodes_that_must_acknowledge()
         node_ids = snapshot.nodes.ids() if concerned is None else concerned
-        self._acknowledgements.changed(node_ids, index, max(1, index - self._applied_index))
+        self._acknowledgements.record_change(node_ids, index, max(1, index - self._applied_index))
         self._applied_index = index
         self._stirred.beat()
         self._watermark_stale.set()
@@ -179,9 +179,9 @@ class LeaderSide:
         if is_too_old(hello.description):  # a follower of the previous release has admitted it
             why = agent_refusal(f"node {self._hub.snapshot.nodes.name_of(node_id)}")
             self._end(claim, dispatcher.SessionEnd(message=str(why)))
-            self.refused(node_id, hello.description.engine_version, hello.description.feature_level)
+            self.agent_refused(node_id, hello.description.engine_version, hello.description.feature_level)
             return
-        verdict = self._registry.claim(claim)
+        verdict = self._registry.choose_active_session(claim)
         if verdict.loser is not None:
             end = dispatcher.SessionEnd(reason=verdict.reason, message=verdict.message)
             self._end(verdict.loser, end)
@@ -190,28 +190,28 @@ class LeaderSide:
                 self._queue_node_change(node_id, Cloned(verdict.message))
         if not verdict.accepted:
             return
-        self._liveness.heard(node_id, self._hub.clock.monotonic(), via)
+        self._liveness.record_heartbeat(node_id, self._hub.clock.monotonic(), via)
         self._expected.pop(node_id, None)
-        self._acknowledgements.expect(node_id, self._hub.mirrors.index)
+        self._acknowledgements.add_node(node_id, self._hub.assignments.index)
         self._down.discard(node_id)
         self._leaving.discard(node_id)
         self._queue_node_change(node_id, Ready(hello.boot_id, hello.description))
 
-    def refused(self, node_id: str, version: str, feature_level: int) -> None:
+    def agent_refused(self, node_id: str, version: str, feature_level: int) -> None:
         """Records the version of an agent that is too old, unless another host has the node's session.
 
         The leader treats the node like one that is cut off: its containers may still run, and its leases expire.
         """
-        if self._registry.holder(node_id) is None:
-            self._liveness.refused(node_id)
+        if self._registry.active_session(node_id) is None:
+            self._liveness.record_refused_session(node_id)
             self._queue_node_change(node_id, Refused(version, feature_level))
 
     def unregister_session(self, node_id: str, session_id: str) -> None:
         """Records that a session has ended. The node is not declared down until it has been silent for too long."""
-        if self._registry.end(node_id, session_id):
-            self._liveness.disconnected(node_id, self._hub.clock.monotonic())
+        if self._registry.record_session_end(node_id, session_id):
+            self._liveness.record_disconnect(node_id, self._hub.clock.monotonic())
             self._stirred.beat()
-            self._acknowledgements.drop(node_id)
+            self._acknowledgements.remove_node(node_id)
             self._watermark_stale.set()
 
     def node_left(self, node_id: str, session_id: str) -> None:
@@ -219,13 +219,13 @@ class LeaderSide:
 
         The node is down from now on, even if the session still sends heartbeats. Its tasks are replaced at once, and
         the watermark no longer waits for it."""
-        holder = self._registry.holder(node_id)
+        holder = self._registry.active_session(node_id)
         if holder is None or holder.session_id != session_id:
             return
         log.info("node %s leaves the swarm", node_id)
         self._leaving.add(node_id)
-        self._liveness.forget(node_id)
-        self._acknowledgements.drop(node_id)
+        self._liveness.forget_node(node_id)
+        self._acknowledgements.remove_node(node_id)
         self._watermark_stale.set()
         self._queue_node_change(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT))
 
@@ -234,13 +234,13 @@ class LeaderSide:
 
         If the node is leaving the swarm, only the list of its used volumes is stored.
         """
-        holder = self._registry.holder(node_id)
+        holder = self._registry.active_session(node_id)
         if holder is None or holder.session_id != session_id:
             return
         if node_id in self._leaving:
             self._queue_node_change(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT, description.used_volumes))
         else:
-            self.heard(node_id, holder.via)
+            self.record_heartbeat(node_id, holder.via)
             self._queue_node_change(node_id, Ready(holder.boot_id, description))
             self._descriptions_written[node_id] = self._intents_written
 
@@ -249,21 +249,21 @@ class LeaderSide:
 
         So a host that runs a copy of the node's state directory gets no lease.
         """
-        holder = self._registry.holder(node_id)
+        holder = self._registry.active_session(node_id)
         if holder is not None and holder.session_id == session_id:
-            self._leases.ask(node_id, request, reply)
+            self._leases.queue_request(node_id, request, reply)
 
-    def heard(self, node_id: str, via: str = "") -> None:
+    def record_heartbeat(self, node_id: str, via: str = "") -> None:
         """Records a heartbeat from a node whose session is at `via`."""
-        holder = self._registry.holder(node_id)
+        holder = self._registry.active_session(node_id)
         if holder is None or holder.via != via or node_id in self._leaving:
             return
-        self._liveness.heard(node_id, self._hub.clock.monotonic(), via)
-        self._fitness.heard(node_id, self._hub.clock.monotonic())
-        self._acknowledgements.heard(node_id)
+        self._liveness.record_heartbeat(node_id, self._hub.clock.monotonic(), via)
+        self._fitness.record_heartbeat(node_id, self._hub.clock.monotonic())
+        self._acknowledgements.record_heartbeat(node_id)
         if node_id in self._down:  # the node was only slow
             self._down.discard(node_id)
-            self._acknowledgements.expect(node_id, self._hub.mirrors.index)
+            self._acknowledgements.add_node(node_id, self._hub.assignments.index)
             node = self._hub.snapshot.nodes.get(node_id)
             if node is not None:
                 self._queue_node_change(node_id, Ready(holder.boot_id, node.description))
@@ -271,12 +271,12 @@ class LeaderSide:
     def relay_opened(self, relay: RelayedManager) -> None:
         """Registers the connection of a follower. This replaces an older connection of the same follower."""
         self._relays[relay.manager_id] = relay
-        relay.alive(self.period, self._hub.clock.wall())
-        relay.watermark(self._acknowledgements.watermark(self._hub.catch_up()))
+        relay.send_heartbeat(self.period, self._hub.clock.wall())
+        relay.send_watermark(self._acknowledgements.watermark(self._hub.catch_up_with_store()))
 
-    def relay_silent(self, manager_id: str) -> None:
+    def relay_fell_silent(self, manager_id: str) -> None:
         """Gives the nodes of a follower that has been silent for a while time to find another manager."""
-        self._liveness.manager_lost(manager_id, self._hub.clock.monotonic())
+        self._liveness.record_lost_follower(manager_id, self._hub.clock.monotonic())
 
     def relay_closed(self, relay: RelayedManager) -> None:
         """Deactivates the sessions of a follower whose connection has ended.
@@ -285,10 +285,10 @@ class LeaderSide:
         if self._relays.get(relay.manager_id) is not relay:
             return
         del self._relays[relay.manager_id]
-        self._liveness.manager_lost(relay.manager_id, self._hub.clock.monotonic())
+        self._liveness.record_lost_follower(relay.manager_id, self._hub.clock.monotonic())
         self._stirred.beat()
-        for claim in self._registry.end_via(relay.manager_id):
-            self._acknowledgements.drop(claim.node_id)
+        for claim in self._registry.end_sessions_of_manager(relay.manager_id):
+            self._acknowledgements.remove_node(claim.node_id)
         self._watermark_stale.set()
 
     def _queue_node_change(self, node_id: str, intent: NodeIntent) -> None:
@@ -300,7 +300,7 @@ class LeaderSide:
         if loser.via == "":
             self._hub.end_session(loser.session_id, end)
         elif loser.via in self._relays:
-            self._relays[loser.via].supersede(loser.node_id, loser.session_id, end)
+            self._relays[loser.via].end_session(loser.node_id, loser.session_id, end)
 
     # ---------------------------------------------------------------------------------------------------------- the loops
 
@@ -330,14 +330,14 @@ class LeaderSide:
             if nodes is not self._hub.snapshot.nodes:
                 nodes = self._hub.snapshot.nodes
                 self._forget_removed()
-            late = self._liveness.late(now)
+            late = self._liveness.late_nodes(now)
             self._expire(late, now)
-            self._acknowledgements.tick(alive=self._slow_nodes.answering)
+            self._acknowledgements.count_tick(alive=self._slow_nodes.answering_nodes)
             self._check_fitness(now)
             if now >= next_beat - TICK / 2:
                 next_beat = now + aligned(LEADER_BEAT)
                 for relay in self._relays.values():
-                    relay.alive(self.period, self._hub.clock.wall())
+                    relay.send_heartbeat(self.period, self._hub.clock.wall())
             self._watermark_stale.set()
             may_rest = not late and self._has_nothing_pending() and self._liveness.skip_checks_until(next_beat)
             if not may_rest or await self._stirred.within(next_beat - self._hub.clock.monotonic()):
@@ -345,46 +345,48 @@ class LeaderSide:
 
     def _has_nothing_pending(self) -> bool:
         is_waiting = self._expected or self._is_writing_nodes
-        return not is_waiting and self._acknowledgements.is_settled and self._fitness.is_idle
+        return not is_waiting and self._acknowledgements.is_all_acknowledged and self._fitness.is_idle
 
     def _expire(self, late: Sequence[str], now: float) -> None:
         """Probes the late nodes, and declares those down whose time is up."""
-        slow = self._slow_nodes.among(filter(None, map(self._hub.snapshot.nodes.get, late)), now, self.period)
+        slow = self._slow_nodes.find_slow_nodes(filter(None, map(self._hub.snapshot.nodes.get, late)), now, self.period)
         gone = self._slow_nodes.gone if is_period_raised_by_swarm_size(self._hub.snapshot) else set()
-        for node_id in self._liveness.expire(now, slow, gone):
+        for node_id in self._liveness.take_expired_nodes(now, slow, gone):
             why = "its host does not answer" if node_id in gone else f"no heartbeat within {self._liveness.timeout:g} s"
             log.warning("node %s: %s; it is down", node_id, why)
             self._down.add(node_id)
-            self._acknowledgements.drop(node_id)
+            self._acknowledgements.remove_node(node_id)
             self._expected.pop(node_id, None)
             self._queue_node_change(node_id, Down(why))
         for node_id in [node_id for node_id, until in self._expected.items() if until <= now]:
             del self._expected[node_id]
-            self._acknowledgements.drop(node_id)
+            self._acknowledgements.remove_node(node_id)
 
     def _check_fitness(self, now: float) -> None:
         if not self._is_writing_nodes:  # or the store may still have reports that were withdrawn long ago
-            for node_id, unfit in self._fitness.step(self._hub.store_snapshot(), self._hub.clock.wall(), now).items():
+            for node_id, unfit in self._fitness.judge_nodes(
+                self._hub.store_snapshot(), self._hub.clock.wall(), now
+            ).items():
                 self._queue_node_change(node_id, FitnessVerdict(unfit))
-        for node_id in self._fitness.out_of_service():
-            self._acknowledgements.drop(node_id)
+        for node_id in self._fitness.nodes_out_of_service():
+            self._acknowledgements.remove_node(node_id)
 
     def _follow_period(self, now: float) -> None:
         period = self._hub.preferred_period()
         if period != self._liveness.period:
             self._liveness.change_period(period, now)
-        self._hub.leader_alive(period)
+        self._hub.record_leader_heartbeat(period)
 
     def _forget_removed(self) -> None:
         nodes = self._hub.snapshot.nodes
         # Most removed nodes were already down, and `Liveness` forgets nodes that are down.
-        known = {*self._liveness.known(), *self._leaving, *self._down, *self._registry.known()}
+        known = {*self._liveness.watched_nodes(), *self._leaving, *self._down, *self._registry.known_nodes()}
         for node_id in [node_id for node_id in known if node_id not in nodes]:
-            self._liveness.forget(node_id)
+            self._liveness.forget_node(node_id)
             self._leaving.discard(node_id)
             self._down.discard(node_id)
-            self._acknowledgements.drop(node_id)
-            self._registry.forget(node_id)
+            self._acknowledgements.remove_node(node_id)
+            self._registry.forget_node(node_id)
             self._expected.pop(node_id, None)
 
     async def _announce_watermark(self) -> None:
@@ -393,13 +395,13 @@ class LeaderSide:
         while True:
             await self._watermark_stale.wait()
             self._watermark_stale.clear()
-            watermark = self._acknowledgements.watermark(self._hub.catch_up())
+            watermark = self._acknowledgements.watermark(self._hub.catch_up_with_store())
             if watermark <= announced:
                 continue
             announced = watermark
             self._hub.announce_watermark(watermark)
             for relay in self._relays.values():
-                relay.watermark(watermark)
+                relay.send_watermark(watermark)
             # Only stopping tasks and updates of routes wait for the watermark. Without this pause, each status of a starting
             # service would cause an announcement.
             await pace.pause()
@@ -445,11 +447,11 @@ class LeaderSide:
         return True
 
     def _acknowledge(self, batch: StatusBatch) -> None:
-        self._hub.acknowledge(batch.sequences)
+        self._hub.acknowledge_statuses(batch.sequences)
         for relay in self._relays.values():
-            sequence = batch.sequences.get(relay_reporter(relay))
+            sequence = batch.sequences.get(reporter_name_of_relay(relay))
             if sequence is not None:
-                relay.acknowledge(sequence)
+                relay.acknowledge_statuses(sequence)
 
     async def _write_nodes(self) -> None:
         now, next_write_at = self._hub.clock.monotonic, 0.0
@@ -474,6 +476,6 @@ class LeaderSide:
             written.set()
 
 
-def relay_reporter(relay: RelayedManager) -> str:
+def reporter_name_of_relay(relay: RelayedManager) -> str:
     """The reporter name under which the status queue acknowledges statuses that a follower relayed."""
     return f"relay/{relay.manager_id}/{relay.number}"

@@ -53,7 +53,7 @@ class LeaseGranter:
         self._requests: dict[str, tuple[int, Reply]] = {}  # by node
         self._waiting = asyncio.Event()
 
-    def ask(self, node_id: str, request: int, reply: Reply) -> None:
+    def queue_request(self, node_id: str, request: int, reply: Reply) -> None:
         self._requests[node_id] = request, reply
         self._waiting.set()
 

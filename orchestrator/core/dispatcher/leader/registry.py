@@ -54,11 +54,11 @@ class _History:
 class SessionRegistry:
     _nodes: dict[str, _History] = field(default_factory=dict)
 
-    def holder(self, node_id: str) -> SessionClaim | None:
+    def active_session(self, node_id: str) -> SessionClaim | None:
         history = self._nodes.get(node_id)
         return history.holder if history is not None else None
 
-    def claim(self, claim: SessionClaim) -> ClaimVerdict:
+    def choose_active_session(self, claim: SessionClaim) -> ClaimVerdict:
         """Decides whether a session that began, or was announced again, becomes its node's active one."""
         history = self._nodes.setdefault(claim.node_id, _History())
         holder = history.holder
@@ -90,7 +90,7 @@ class SessionRegistry:
             return _supersede_verdict(False, claim, same_boot)
         return _supersede_verdict(True, holder, same_boot)
 
-    def end(self, node_id: str, session_id: str) -> bool:
+    def record_session_end(self, node_id: str, session_id: str) -> bool:
         """Records that a session has ended. Returns whether it was the active one."""
         history = self._nodes.get(node_id)
         if history is None or history.holder is None or history.holder.session_id != session_id:
@@ -98,18 +98,18 @@ class SessionRegistry:
         history.holder = None
         return True
 
-    def end_via(self, manager_id: str) -> list[SessionClaim]:
+    def end_sessions_of_manager(self, manager_id: str) -> list[SessionClaim]:
         """Deactivates the sessions of a manager whose connection broke, and returns them."""
         ended = [h.holder for h in self._nodes.values() if h.holder is not None and h.holder.via == manager_id]
         for claim in ended:
             self._nodes[claim.node_id].holder = None
         return ended
 
-    def known(self) -> list[str]:
+    def known_nodes(self) -> list[str]:
         """All nodes that have an entry here."""
         return list(self._nodes)
 
-    def forget(self, node_id: str) -> None:
+    def forget_node(self, node_id: str) -> None:
         self._nodes.pop(node_id, None)
 
 

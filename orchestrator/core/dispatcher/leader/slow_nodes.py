@@ -21,11 +21,11 @@ class SlowNodes:
         self.gone: set[str] = set()  # the nodes of the last call whose hosts do not answer at all
 
     @property
-    def answering(self) -> list[str]:
-        """The ids of the silent nodes, as last passed to `among`, whose agents have answered a probe."""
+    def answering_nodes(self) -> list[str]:
+        """The ids of the silent nodes, as last passed to `find_slow_nodes`, whose agents have answered a probe."""
         return [node_id for node_id, (at, lives) in self._results.items() if lives and at > -math.inf]
 
-    def among(self, silent: Iterable[types.Node], now: float = 0.0, period: float = 1.0) -> set[str]:
+    def find_slow_nodes(self, silent: Iterable[types.Node], now: float = 0.0, period: float = 1.0) -> set[str]:
         """Probes the silent nodes, and returns the ids of those whose agents may still be alive. Call it repeatedly.
 
         A node is left out only if its last probe failed within FAILURE_TTL, and its agent has announced no restart. A

@@ -43,22 +43,22 @@ class AcknowledgementTable:
     _announced: int = 0
 
     @property
-    def is_settled(self) -> bool:
+    def is_all_acknowledged(self) -> bool:
         """Whether each node has acknowledged all changes that affect it."""
         return not self._pending
 
-    def expect(self, node_id: str, index: int) -> None:
+    def add_node(self, node_id: str, index: int) -> None:
         """Adds a live node, which must acknowledge everything up to `index`."""
         if node_id not in self._nodes:
             self._nodes[node_id] = _NodeAcks(0, index)
             self._hold(node_id)
 
-    def drop(self, node_id: str) -> None:
+    def remove_node(self, node_id: str) -> None:
         """Stops waiting for a node that is down, removed or has no session. It no longer holds the watermark back."""
         self._release(node_id)
         self._nodes.pop(node_id, None)
 
-    def changed(self, node_ids: Iterable[str], index: int, entries: int = 1) -> None:
+    def record_change(self, node_ids: Iterable[str], index: int, entries: int = 1) -> None:
         """Records that these nodes must apply a change of endpoints.
 
         The change is in one of the last `entries` log entries up to `index`.
@@ -72,7 +72,7 @@ class AcknowledgementTable:
                 self._hold(node_id)
             progress.concerned = index
 
-    def acknowledged(self, node_id: str, index: int) -> None:
+    def record_acknowledgement(self, node_id: str, index: int) -> None:
         """Records that the node has programmed everything up to `index`."""
         progress = self._nodes.get(node_id)
         if progress is None:
@@ -83,14 +83,14 @@ class AcknowledgementTable:
         if progress.acknowledged < progress.concerned:
             self._hold(node_id)
 
-    def heard(self, node_id: str) -> None:
+    def record_heartbeat(self, node_id: str) -> None:
         """Records a sign of life from the node, so that the watermark keeps waiting for it."""
         if node_id in self._pending:
             self._release(node_id)
             self._nodes[node_id].silent = 0
             self._hold(node_id)
 
-    def tick(self, alive: Iterable[str] = ()) -> None:
+    def count_tick(self, alive: Iterable[str] = ()) -> None:
         """Counts another tick of waiting for each node with pending acknowledgements.
 
         Call it once in each TICK, unless the table is settled. `alive` are silent nodes that are known to be only slow."""
@@ -100,7 +100,7 @@ class AcknowledgementTable:
             self._nodes[node_id].stuck += 1
             self._hold(node_id)
         for node_id in alive:
-            self.heard(node_id)
+            self.record_heartbeat(node_id)
 
     def _hold(self, node_id: str) -> None:
         self._pending.add(node_id)

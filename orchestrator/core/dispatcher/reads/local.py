@@ -44,7 +44,7 @@ class _Round:
     def cancel(self, ids: Iterable[int]) -> None:
         for id_ in list(ids):
             session, _ = self.open[id_]
-            session.outbox.read(AgentRead(id=id_, cancel=True))
+            session.outbox.queue_read(AgentRead(id=id_, cancel=True))
             self.take(ReadResult(id=id_, outcome=ReadResult.OUTCOME_DECLINED))
 
 
@@ -97,4 +97,6 @@ class LocalReads:
             round_.open[id_] = session, item.id
             round_.silent.add(id_)
             session.reads[id_] = round_.take
-            session.outbox.read(AgentRead(id=id_, method=reads.method, request=item.request, timeout=reads.timeout))
+            session.outbox.queue_read(
+                AgentRead(id=id_, method=reads.method, request=item.request, timeout=reads.timeout)
+            )

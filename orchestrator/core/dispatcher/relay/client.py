@@ -1,6 +1,6 @@
 """Connects the dispatcher of a follower to that of the leader.
 
-`RelayClient` is a follower's `Uplink`. It keeps one stream to the leader open and sends:
+`RelayClient` is a follower's `LeaderLink`. It keeps one stream to the leader open and sends:
 
 * the sessions that began, ended, or were refused;
 * the nodes that were heard, up to four times per heartbeat period. An empty list is the follower's own heartbeat;
@@ -32,7 +32,7 @@ from swarm.rpc.streams import start_call
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 
-from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
+from orchestrator.core.dispatcher.assignments.diff import AssignmentDiff
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.liveness import FOLLOWER_BEAT, LEADER_BEAT, relay_interval
 from orchestrator.core.dispatcher.sessions.session import AgentSession
@@ -51,7 +51,7 @@ _BACKOFF = Backoff(first=0.05, maximum=1.0)
 
 
 class RelayClient:
-    """A follower's `Uplink`, which relays the reports of its sessions to the leader.
+    """A follower's `LeaderLink`, which relays the reports of its sessions to the leader.
 
     `open_channel` opens a channel to the leader."""
 
@@ -83,11 +83,11 @@ class RelayClient:
         relayed = dispatcher.RelaySession(node_id=session.node_id, session_id=session.session_id, ended=True)
         self._send(dispatcher.RelayUp(session=relayed))
 
-    def refused(self, node_id: str, version: str, feature_level: int) -> None:
+    def agent_refused(self, node_id: str, version: str, feature_level: int) -> None:
         refusal = dispatcher.RelayRefusal(node_id=node_id, version=version, feature_level=feature_level)
         self._send(dispatcher.RelayUp(refusal=refusal))
 
-    def leaving(self, session: AgentSession) -> None:
+    def node_leaving(self, session: AgentSession) -> None:
         self._send(self._session_message(session, resumed=True))
 
     def description_changed(self, session: AgentSession) -> None:
@@ -96,12 +96,12 @@ class RelayClient:
         )
         self._send(dispatcher.RelayUp(description=relayed))
 
-    def alive(self, node_id: str) -> None:
+    def heartbeat_received(self, node_id: str) -> None:
         self._heard.add(node_id)
         now, interval = asyncio.get_running_loop().time(), relay_interval(self._hub.period)
         # Wait one interval for the other nodes, and never send twice within an interval.
-        has_heard_all = len(self._heard) >= self._hub.session_count
-        due_at = (self._beat_sent_at if has_heard_all else now) + interval
+        has_heard_from_all_nodes = len(self._heard) >= self._hub.session_count
+        due_at = (self._beat_sent_at if has_heard_from_all_nodes else now) + interval
         if due_at < self._beat_due_at:
             self._beat_due_at = due_at
             self._beat.set(due_at - now)
@@ -110,11 +110,11 @@ class RelayClient:
         relayed = dispatcher.RelayLeaseRequest(node_id=session.node_id, session_id=session.session_id, request=request)
         self._send(dispatcher.RelayUp(lease_request=relayed))
 
-    def programmed(self, node_id: str, index: int) -> None:
+    def changes_applied(self, node_id: str, index: int) -> None:
         self._programmed[node_id] = index
         self._programmed_waiting.set()
 
-    def mirrors_changed(self, diff: MirrorDiff | None) -> None:
+    def assignments_changed(self, diff: AssignmentDiff | None) -> None:
         self._advanced.beat()  # the leader has its own mirrors, and needs no more
 
     def statuses_queued(self) -> None:
@@ -163,7 +163,7 @@ class RelayClient:
         self._send(dispatcher.RelayUp(hello=dispatcher.RelayHello(manager_id=self._hub.node_id)))
         for session in self._hub.sessions():
             self._send(self._session_message(session, resumed=True))
-            self._programmed[session.node_id] = session.programmed(self._hub.mirrors.index)
+            self._programmed[session.node_id] = session.applied_index(self._hub.assignments.index)
             self._heard.add(session.node_id)
         self._programmed_waiting.set()
         try:
@@ -221,7 +221,7 @@ class RelayClient:
         except grpc.aio.AioRpcError as error:
             refusal = from_rpc(error, "leader")
             if isinstance(refusal, PermissionDenied | NodeRemoved):
-                self._hub.dismiss()
+                self._hub.end_sessions_after_demotion()
             return str(refusal)
         return "the leader did not read the relay for too long"
 
@@ -229,19 +229,19 @@ class RelayClient:
         match message.WhichOneof("message"):
             case "status_ack":
                 while self._batches and self._batches[0].number <= message.status_ack.sequence:
-                    self._hub.acknowledge(self._batches.pop(0).sequences)
+                    self._hub.acknowledge_statuses(self._batches.pop(0).sequences)
                 self._batch_done.set()
             case "watermark":
                 self._watermark = message.watermark.index
                 self._hub.announce_watermark(message.watermark.index)
             case "leases":
-                self._hub.grant(message.leases.session_id, message.leases.leases)
+                self._hub.send_leases(message.leases.session_id, message.leases.leases)
             case "supersede":
                 self._hub.end_session(message.supersede.session_id, message.supersede.end)
             case "heartbeat_period":
-                self._hub.leader_alive(seconds_of(message.heartbeat_period))
+                self._hub.record_leader_heartbeat(seconds_of(message.heartbeat_period))
             case "leader_alive":
-                self._hub.leader_alive()
+                self._hub.record_leader_heartbeat()
                 if self._is_watermark_behind():  # no event announces an entry that changes nothing
                     self._advanced.beat()
             case _:
@@ -250,7 +250,7 @@ class RelayClient:
     def _send_alive(self) -> None:
         """Tells the leader which nodes were heard, and schedules the next heartbeat.
 
-        `alive` may move that heartbeat to an earlier time.
+        `heartbeat_received` may move that heartbeat to an earlier time.
         """
         self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
         self._heard.clear()
@@ -267,16 +267,16 @@ class RelayClient:
         """
         while True:
             await self._advanced.wait_until(self._is_watermark_behind)
-            before = self._hub.catch_up()
+            before = self._hub.catch_up_with_store()
             await asyncio.sleep(relay_interval(self._hub.period))
             if self._watermark < before:
-                index = self._hub.catch_up()
+                index = self._hub.catch_up_with_store()
                 for session in self._hub.sessions():
                     if session.acknowledged:
-                        self.programmed(session.node_id, session.programmed(index))
+                        self.changes_applied(session.node_id, session.applied_index(index))
 
     def _is_watermark_behind(self) -> bool:
-        return self._watermark < self._hub.catch_up()
+        return self._watermark < self._hub.catch_up_with_store()
 
     async def _send_programmed(self) -> None:
         pace = Pace(ACK_INTERVAL)

@@ -22,7 +22,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayServicer
 
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
-from orchestrator.core.dispatcher.leader.hub import LeaderSide, relay_reporter
+from orchestrator.core.dispatcher.leader.hub import LeaderSide, reporter_name_of_relay
 from orchestrator.core.dispatcher.liveness import BEAT_MARGIN, FOLLOWER_BEAT, relay_interval
 from orchestrator.core.dispatcher.relay.client import MAXIMUM_QUEUE, silence_timeout
 
@@ -40,20 +40,20 @@ class RelayConnection:
         self.queue: asyncio.Queue[dispatcher.RelayDown | None] = asyncio.Queue()
         self._period = 0.0
 
-    def acknowledge(self, sequence: int) -> None:
+    def acknowledge_statuses(self, sequence: int) -> None:
         self._put(dispatcher.RelayDown(status_ack=dispatcher.StatusAck(sequence=sequence)))
 
-    def watermark(self, index: int) -> None:
+    def send_watermark(self, index: int) -> None:
         self._put(dispatcher.RelayDown(watermark=dispatcher.Watermark(index=index)))
 
-    def supersede(self, node_id: str, session_id: str, end: dispatcher.SessionEnd) -> None:
+    def end_session(self, node_id: str, session_id: str, end: dispatcher.SessionEnd) -> None:
         superseded = dispatcher.RelaySupersede(node_id=node_id, session_id=session_id, end=end)
         self._put(dispatcher.RelayDown(supersede=superseded))
 
-    def grant(self, session_id: str, leases: dispatcher.Leases) -> None:
+    def send_leases(self, session_id: str, leases: dispatcher.Leases) -> None:
         self._put(dispatcher.RelayDown(leases=dispatcher.RelayLeases(session_id=session_id, leases=leases)))
 
-    def alive(self, period: float, now: float) -> None:
+    def send_heartbeat(self, period: float, now: float) -> None:
         if period != self._period:
             self._period = period
             self._put(dispatcher.RelayDown(heartbeat_period=duration(period)))
@@ -66,7 +66,7 @@ class RelayConnection:
         else:
             self.close()  # the follower opens another stream and gets the current state there
 
-    def waiting(self) -> list[dispatcher.RelayDown]:
+    def take_queued_messages(self) -> list[dispatcher.RelayDown]:
         """Removes and returns the queued messages. The marker that ends the stream stays in the queue."""
         found = [self.queue.get_nowait() for _ in range(self.queue.qsize())]
         if None in found:
@@ -106,7 +106,7 @@ class RelayServicer(DispatcherRelayServicer):
         reader = asyncio.create_task(self._read(leader, connection, requests))
         try:
             while (message := await connection.queue.get()) is not None and self._leader() is leader:
-                message.more.extend(connection.waiting())
+                message.more.extend(connection.take_queued_messages())
                 yield message
             raise NotLeader("this relay ended; open another one")
         finally:
@@ -117,7 +117,7 @@ class RelayServicer(DispatcherRelayServicer):
         self, leader: LeaderSide, connection: RelayConnection, requests: AsyncIterator[dispatcher.RelayUp]
     ) -> None:
         def note_silence() -> None:
-            leader.relay_silent(connection.manager_id)
+            leader.relay_fell_silent(connection.manager_id)
             silent.set(SILENT_TICKS * relay_interval(leader.period))
 
         def expect_message() -> None:
@@ -148,31 +148,31 @@ class RelayServicer(DispatcherRelayServicer):
             case "session":
                 _record_session(leader, message.session, manager_id)
             case "refusal":
-                leader.refused(message.refusal.node_id, message.refusal.version, message.refusal.feature_level)
+                leader.agent_refused(message.refusal.node_id, message.refusal.version, message.refusal.feature_level)
             case "description":
                 changed = message.description
                 leader.update_description(changed.node_id, changed.session_id, changed.description)
             case "lease_request":
                 wanted = message.lease_request
-                reply = partial(connection.grant, wanted.session_id)
+                reply = partial(connection.send_leases, wanted.session_id)
                 leader.request_lease(wanted.node_id, wanted.session_id, wanted.request, reply)
             case "alive":
                 for node_id in message.alive.node_ids:
-                    leader.heard(node_id, manager_id)
+                    leader.record_heartbeat(node_id, manager_id)
             case "acks":
                 for ack in message.acks.acks:
-                    leader.programmed(ack.node_id, ack.index)
+                    leader.changes_applied(ack.node_id, ack.index)
             case "statuses":
-                self._offer(relay_reporter(connection), message.statuses)
+                self._offer(reporter_name_of_relay(connection), message.statuses)
                 leader.statuses_queued()
             case _:
                 pass  # a message of a newer version
 
     def _offer(self, reporter: str, statuses: dispatcher.RelayStatuses) -> None:
         for part in statuses.nodes:
-            self._hub.statuses.offer(reporter, statuses.sequence, part.node_id, part.updates)
+            self._hub.statuses.add_report(reporter, statuses.sequence, part.node_id, part.updates)
         if not statuses.nodes:
-            self._hub.statuses.offer(reporter, statuses.sequence, "", ())
+            self._hub.statuses.add_report(reporter, statuses.sequence, "", ())
 
 
 def _record_session(leader: LeaderSide, session: dispatcher.RelaySession, manager_id: str) -> None:

@@ -8,7 +8,7 @@ Its size is bounded:
 * If more than `LIMIT_BYTES` of changes wait for a slow agent, they are dropped. The agent gets its complete mirror
   instead, which is built when it can be sent.
 
-`take` returns the messages in a safe order. The start comes first and the end last, and a watermark follows the
+`take_messages` returns the messages in a safe order. The start comes first and the end last, and a watermark follows the
 assignments that it refers to.
 
 The `SendQueue` decides when an outbox may send. Only reads, and the start and the end of a session, bypass it: nothing can be
@@ -32,7 +32,7 @@ class Outbox:
     """Collects and merges the messages for one agent.
 
     `complete` builds the agent's complete mirror from the current state. `enqueue(outbox, urgent)` asks for a call of
-    `release`."""
+    `allow_sending`."""
 
     def __init__(
         self, start: dispatcher.SessionStart, complete: CompleteMirror, enqueue: Callable[[Outbox, bool], None]
@@ -56,17 +56,17 @@ class Outbox:
         self._released = asyncio.Event()
         self._released.set()
 
-    def release(self) -> None:
-        """Lets `next` return the queued messages. The dispatcher calls this when it is the session's turn to send."""
+    def allow_sending(self) -> None:
+        """Lets `next_messages` return the queued messages. The dispatcher calls this when it is the session's turn to send."""
         self._released.set()
 
-    def resynchronise(self) -> None:
+    def resend_all_assignments(self) -> None:
         """Drops the queued changes, and sends the agent all its assignments instead."""
         self._complete = True
         self._changes, self._size = {}, 0
         self._enqueue(self, True)
 
-    def add(
+    def queue_assignments(
         self, epoch: int, index: int, changes: Fragments, *, urgent: bool = True, same_endpoints: bool = False
     ) -> None:
         """Queues changes of the agent's assignments up to `index`. Call this in the order of the indexes."""
@@ -78,14 +78,14 @@ class Outbox:
         self._size += sum(map(len, changes.values()))
         self._enqueue(self, urgent)
         if self._size > LIMIT_BYTES:
-            self.resynchronise()
+            self.resend_all_assignments()
 
-    def acknowledge(self, sequence: int, *, urgent: bool = True) -> None:
+    def queue_status_ack(self, sequence: int, *, urgent: bool = True) -> None:
         """Notifies the agent that its statuses up to `sequence` are committed."""
         self._acknowledged = max(self._acknowledged, sequence)
         self._enqueue(self, urgent)
 
-    def watermark(self, index: int, *, urgent: bool = True) -> None:
+    def queue_watermark(self, index: int, *, urgent: bool = True) -> None:
         """Queues the watermark: the index up to which all live nodes have applied the changes of endpoints.
 
         The agent only waits for the index of a change that it got. So nothing is queued if an earlier watermark covered
@@ -95,44 +95,44 @@ class Outbox:
             self._watermark = max(self._watermark, index)
             self._enqueue(self, urgent)
 
-    def leases(self, leases: dispatcher.Leases) -> None:
+    def queue_leases(self, leases: dispatcher.Leases) -> None:
         self._leases = leases
         self._enqueue(self, True)
 
-    def settings(self, settings: dispatcher.SessionSettings) -> None:
+    def queue_settings(self, settings: dispatcher.SessionSettings) -> None:
         if self._start is not None:
             self._start.settings.CopyFrom(settings)
         else:
             self._settings = settings
             self._enqueue(self, True)
 
-    def read(self, read: dispatcher.AgentRead) -> None:
+    def queue_read(self, read: dispatcher.AgentRead) -> None:
         if read.cancel and read.id in self._reads:
             del self._reads[read.id]
         else:
             self._reads[read.id] = read
-            self.release()
+            self.allow_sending()
 
-    def end(self, reason: dispatcher.SessionEndReason.ValueType, message: str) -> None:
+    def end_session(self, reason: dispatcher.SessionEndReason.ValueType, message: str) -> None:
         """Ends the session. The end replaces all queued messages, and the first reason given is kept."""
         if self._end is None:
             self._end = dispatcher.SessionEnd(reason=reason, message=message)
-        self.release()
+        self.allow_sending()
 
     def close(self) -> None:
         """Drops `complete`, whose reference cycle would keep the session in memory. Call this when the stream has ended."""
         del self._make_complete
 
-    async def next(self) -> list[bytes]:
+    async def next_messages(self) -> list[bytes]:
         """Waits until there are messages that may be sent. Returns an empty list after the end was sent."""
         while not self._ended:
             await self._released.wait()
-            messages = list(self.take())
+            messages = list(self.take_messages())
             if messages:
                 return messages
         return []
 
-    def take(self) -> Iterator[bytes]:
+    def take_messages(self) -> Iterator[bytes]:
         """Removes and returns all messages, serialized."""
         self._released.clear()
         if self._start is not None and self._end is None:

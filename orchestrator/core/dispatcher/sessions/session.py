@@ -18,7 +18,7 @@ NO_MANAGER = "this node is no manager any more; try another one"
 MAX_NAME = 200  # characters of a section's name or bytes of its digest; longer ones cannot match
 
 
-def wanted_groups(interest: dispatcher.Interest) -> set[str]:
+def wanted_large_services(interest: dispatcher.Interest) -> set[str]:
     """The names (`NETWORK/SERVICE`) of the large services whose endpoints the agent wants in full."""
     return {name[:MAX_NAME] for name in interest.services[:MAX_WANTED]}
 
@@ -33,31 +33,31 @@ class AgentSession:
     outbox: Outbox
     held: Digests = field(init=False)  # the sections that the agent holds
     acknowledged: int = 0  # the last index that the agent acknowledged
-    to_program: int = 0  # the last sent index that changed its endpoint table
+    index_to_acknowledge: int = 0  # the last sent index that changed its endpoint table
     settings: dispatcher.SessionSettings = field(default_factory=dispatcher.SessionSettings)
     leaving: bool = False  # the node leaves the swarm, but still reports how its tasks end
     reads: dict[int, Callable[[dispatcher.ReadResult], None]] = field(default_factory=dict)  # who waits for each
     volumes: bytes | None = None  # see `VolumeReport`
 
     def __post_init__(self) -> None:
-        self.take_volume_report(self.hello.volume_report)
+        self.store_volume_report(self.hello.volume_report)
         self.hello.ClearField("volume_report")
-        self.reader = SampleReader(self.node_id, wanted_groups(self.hello.holdings.interest))
+        self.reader = SampleReader(self.node_id, wanted_large_services(self.hello.holdings.interest))
         sections = self.hello.holdings.sections
         self.held = {name[:MAX_NAME]: sections[name][:MAX_NAME] for name in islice(sections, MAX_SECTIONS)}
         self.hello.ClearField("holdings")  # the leader gets the hello, and does not need them
         self.hello = copy.deepcopy(self.hello)  # only a new message frees their memory
 
     @property
-    def reporter(self) -> str:
+    def reporter_name(self) -> str:
         """The name under which the status queue acknowledges this session's statuses."""
         return f"session/{self.session_id}"
 
-    def take_volume_report(self, report: dispatcher.VolumeReport) -> None:
+    def store_volume_report(self, report: dispatcher.VolumeReport) -> None:
         is_usable = report.HasField("listed") and len(report.listed) <= MAX_VOLUME_REPORT_BYTES
         self.volumes = report.listed if is_usable else None
 
-    def take_result(self, result: dispatcher.ReadResult) -> None:
+    def deliver_read_result(self, result: dispatcher.ReadResult) -> None:
         """Passes the agent's result of a read-only request to the caller that waits for it, if any.
 
         Raises InvalidArgument if the result is too large.
@@ -67,6 +67,6 @@ class AgentSession:
         if take := self.reads.get(result.id):
             take(result)
 
-    def programmed(self, index: int) -> int:
+    def applied_index(self, index: int) -> int:
         """The index up to which the agent has applied all changes. `index` is the current index of the mirrors."""
-        return index if self.acknowledged >= self.to_program else self.acknowledged
+        return index if self.acknowledged >= self.index_to_acknowledge else self.acknowledged

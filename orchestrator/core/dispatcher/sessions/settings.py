@@ -54,7 +54,7 @@ class SettingsSource:
         common.plugins.extend(sorted(snapshot.table(kinds.PLUGIN), key=lambda plugin: plugin.id))
         return common
 
-    def of(self, node_id: str) -> dispatcher.SessionSettings:
+    def for_node(self, node_id: str) -> dispatcher.SessionSettings:
         """The settings for a session of this node."""
         settings = dispatcher.SessionSettings()
         settings.CopyFrom(self._common)

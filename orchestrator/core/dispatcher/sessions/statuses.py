@@ -57,7 +57,9 @@ class StatusQueue:
     def __bool__(self) -> bool:
         return bool(self._pending or self._sequences)
 
-    def offer(self, reporter: str, sequence: int, node_id: str, updates: Iterable[dispatcher.TaskStatusUpdate]) -> None:
+    def add_report(
+        self, reporter: str, sequence: int, node_id: str, updates: Iterable[dispatcher.TaskStatusUpdate]
+    ) -> None:
         """Adds a report to the queue.
 
         Raises ResourceExhausted if the queue is full; the reporter then repeats the report later. Raises
@@ -105,7 +107,7 @@ class StatusQueue:
         for reporter, sequence in batch.sequences.items():
             self._sequences[reporter] = max(sequence, self._sequences.get(reporter, 0))
 
-    def forget(self, reporter: str) -> None:
+    def forget_reporter(self, reporter: str) -> None:
         """Forgets the pending acknowledgement for a session that disconnected. Its statuses stay in the queue."""
         self._sequences.pop(reporter, None)
 

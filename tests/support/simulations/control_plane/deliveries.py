@@ -8,7 +8,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1.proxy_pb2 import ProxySettings, RoutedService
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_RUNNING, Node, Task
 
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.store import Snapshot, Store, kinds
 
 
@@ -24,7 +24,7 @@ class Deliveries:
 
     def __init__(self, store: Store) -> None:
         _, self._watch = store.watch(loop=cast("Any", NoLoop()))
-        self._mirrors = Mirrors(store.snapshot())
+        self._mirrors = AssignmentTracker(store.snapshot())
         self.held: dict[str, set[str]] = {}
 
     def follow(self, connected: Collection[str]) -> None:
@@ -41,9 +41,9 @@ class Deliveries:
         for node_id in connected:
             if diff is None or node_id not in self.held:
                 self.held[node_id] = set()
-                self._receive(node_id, self._mirrors.complete(node_id))
+                self._receive(node_id, self._mirrors.all_assignments_of(node_id))
             else:
-                changed = diff.of(node_id).items()
+                changed = diff.changes_for_node(node_id).items()
                 self._receive(node_id, [part for key, part in changed if key.kind == dispatcher.ASSIGNED_KIND_OTHER])
 
     def _receive(self, node_id: str, fragments: list[bytes]) -> None:

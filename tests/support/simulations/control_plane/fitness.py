@@ -55,7 +55,7 @@ class Hosts:
         fault = probe.round(self._replies.pop(node_id, set()))
         self._send(node_id, set(probe.targets), self._requests)
         self.probes += len(probe.targets)
-        self.fitness.heard(node_id, world.now)
+        self.fitness.record_heartbeat(node_id, world.now)
         description = copy_of(world.snapshot.nodes[node_id].description)
         description.ClearField("fault")
         if fault := HUNG if node_id in self.hung else fault:
@@ -68,7 +68,7 @@ class Hosts:
     def _tick(self) -> None:
         world = self.world
         world.after(TICK, self._tick)
-        for node_id, unfit in self.fitness.step(world.snapshot, world.now, world.now).items():
+        for node_id, unfit in self.fitness.judge_nodes(world.snapshot, world.now, world.now).items():
             self.ever_unfit.add(node_id)
             self._intents.put(node_id, FitnessVerdict(unfit))
         self._write()

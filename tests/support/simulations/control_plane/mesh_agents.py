@@ -16,7 +16,7 @@ from swarm.v1.types_pb2 import NODE_STATE_READY, EncryptionSpec, Mesh, MeshStatu
 
 from agent.session.mirror import Mirror
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
 from tests.support.simulations.control_plane.deliveries import NoLoop
 from tests.support.simulations.control_plane.world import World
@@ -53,10 +53,10 @@ class MeshWorld(World):
         self.connected: set[str] = set()
         self._reported_at: dict[str, int] = {}  # node that is not connected yet → the index that has its keys
         self._checked_from = 0.0
-        self._mirrors: Mirrors | None = None
+        self._mirrors: AssignmentTracker | None = None
         super().__init__(seed, nodes=0)
         _, self._mesh_watch = self.store.watch(loop=cast("Any", NoLoop()))
-        self._mirrors = Mirrors(self.snapshot)
+        self._mirrors = AssignmentTracker(self.snapshot)
         for number in range(1, nodes + 1):
             self.join(number)
 
@@ -116,7 +116,7 @@ class MeshWorld(World):
             self._check()
         return result
 
-    def _send(self, mirrors: Mirrors) -> None:
+    def _send(self, mirrors: AssignmentTracker) -> None:
         diff = None
         if (events := self._mesh_watch.take()) is not None:
             diff = mirrors.apply(events.snapshot, [(change.kind, change.id) for change in events.changes or ()])
@@ -124,8 +124,8 @@ class MeshWorld(World):
             if not self.agents[node_id].reachable:
                 continue
             if diff is None or agent.needs_all:
-                self._post(node_id, mirrors.complete(node_id), complete=True)
-            elif fragments := diff.of(node_id):
+                self._post(node_id, mirrors.all_assignments_of(node_id), complete=True)
+            elif fragments := diff.changes_for_node(node_id):
                 self._post(node_id, list(fragments.values()), complete=False)
 
     def _post(self, node_id: str, fragments: list[bytes], *, complete: bool) -> None:

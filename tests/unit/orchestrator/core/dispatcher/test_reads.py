@@ -183,16 +183,16 @@ async def test_a_silent_agent_does_not_get_the_time_of_a_slow_read(
     monkeypatch.setattr(local, "SILENCE_TIMEOUT", 0.1)
     for manager in asking.swarm.managers.values():
         (session,) = manager.service.hub.sessions()
-        monkeypatch.setattr(session, "take_result", Mock())
+        monkeypatch.setattr(session, "deliver_read_result", Mock())
     assert await asking.ask(timeout=3600) == AT_PORTS
 
 
 async def test_a_slow_read_stays_in_the_session(asking: Asking, monkeypatch: pytest.MonkeyPatch) -> None:
     sessions = [each for manager in asking.swarm.managers.values() for each in manager.service.hub.sessions()]
     for session in sessions:
-        monkeypatch.setattr(session, "take_result", Mock(wraps=session.take_result))
+        monkeypatch.setattr(session, "deliver_read_result", Mock(wraps=session.deliver_read_result))
     reading = asyncio.create_task(asking.ask("wait"))
-    await until(lambda: all(session.take_result.called for session in sessions))  # type: ignore[attr-defined]
+    await until(lambda: all(session.deliver_read_result.called for session in sessions))  # type: ignore[attr-defined]
     for host in asking.hosts.values():
         host.may_finish.set()
     assert await reading == IN_SESSIONS

@@ -106,7 +106,7 @@ async def test_a_large_batch_of_statuses_is_queued_in_parts_and_acknowledged_who
     async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
         await until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
         await swarm.transactions.commit([Create(task(name, "n1", state=types.TASK_STATE_ASSIGNED)) for name in names])
-        with patch.object(Dispatcher, "report", autospec=True, side_effect=Dispatcher.report) as report:
+        with patch.object(Dispatcher, "queue_statuses", autospec=True, side_effect=Dispatcher.queue_statuses) as report:
             agent.report(7, **dict.fromkeys(names, types.TASK_STATE_RUNNING))
             await until(lambda: agent.acknowledged == 7)
         parts = [each.args[-1] for each in report.call_args_list]
@@ -150,7 +150,9 @@ async def test_the_watermark_waits_for_a_node_only_while_it_sends_heartbeats() -
         await swarm.transactions.commit([Create(task("t1", "n1", BACK)), Create(task("t2", "n2", BACK, address=6))])
         await until(lambda: slow.mirror.names(TASK) == {"t2"})
         slow.acknowledging = False
-        with patch.object(AcknowledgementTable, "tick", autospec=True, side_effect=AcknowledgementTable.tick) as tick:
+        with patch.object(
+            AcknowledgementTable, "count_tick", autospec=True, side_effect=AcknowledgementTable.count_tick
+        ) as tick:
             result = await swarm.transactions.commit([SetDesiredState("t1", types.TASK_STATE_SHUTDOWN)])
             await until(lambda: tick.call_count > SILENT_TICKS + 3)
         assert agent.watermark < result.index
@@ -349,7 +351,7 @@ async def test_a_node_that_was_down_before_it_was_removed_is_forgotten() -> None
             await until(lambda: state_of(swarm, "n2") == types.NODE_STATE_READY)
         leader = swarm.managers["m1"].service._leader
         assert leader is not None
-        leader._liveness.forget("n2")  # as when it is judged to be down
+        leader._liveness.forget_node("n2")  # as when it is judged to be down
         leader._down.add("n2")
         await swarm.transactions.commit([Remove(kinds.NODE, "n2")])
         await until(lambda: "n2" not in leader._down and (not leader._registry._nodes))
@@ -612,9 +614,9 @@ async def test_a_session_that_has_ended_needs_no_garbage_collection() -> None:
     world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         hub = swarm.managers["m1"].service.hub
-        session = hub.begin("n1", Agent(swarm, "n1").hello)
+        session = hub.begin_session("n1", Agent(swarm, "n1").hello)
         alive = weakref.ref(session)
-        hub.finish(session)
+        hub.finish_session(session)
         del session
         assert alive() is None
 

@@ -9,7 +9,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.site_certificates_pb2 import SiteCertificate
 
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.identity.membership import bootstrap_objects, join_changes, require_cluster
 from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.core.store import Create, Update, copy_of
@@ -77,7 +77,7 @@ class Swarm(Api):
 
     def proxies(self) -> set[str]:
         """The workers that get the site's key."""
-        mirrors = Mirrors(self.snapshot)
+        mirrors = AssignmentTracker(self.snapshot)
         found = {id_ for id_ in self.snapshot.nodes.ids() if KEY.decode() in str(complete(mirrors, id_).objects)}
         assert found == {node.id for node in proxy_nodes(self.snapshot)}
         return found - {"m1"}

@@ -16,7 +16,7 @@ from swarm.v1.teams_pb2 import Team
 
 from orchestrator.api.images.tracker import TrackerService
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.store import Change, Create, Kind, Snapshot, Update, copy_of, kinds
 from tests.support.managers.dispatcher_worlds import ReferenceMirror, World, task
 
@@ -25,7 +25,7 @@ NODES = ("n1", "n2", "n3")
 
 class Swarm:
     def __init__(self, world: World) -> None:
-        self._world, self._mirrors = world, Mirrors(world.store.snapshot())
+        self._world, self._mirrors = world, AssignmentTracker(world.store.snapshot())
         self._held = {node_id: ReferenceMirror() for node_id in NODES}
         self.tracker = TrackerService(world.store.snapshot, AsyncMock(), clock=world.clock)
 
@@ -45,9 +45,15 @@ class Swarm:
         diff = self._mirrors.apply(await self._world.commit(change), [key])
         assert diff is not None
         for node_id, mirror in self._held.items():
-            mirror.take(wire.messages(diff.of(node_id).values(), epoch=1, index=diff.index, complete=False))
+            mirror.take(
+                wire.messages(diff.changes_for_node(node_id).values(), epoch=1, index=diff.index, complete=False)
+            )
             whole = ReferenceMirror()
-            whole.take(wire.messages(Mirrors(self.snapshot).complete(node_id), epoch=1, index=1, complete=True))
+            whole.take(
+                wire.messages(
+                    AssignmentTracker(self.snapshot).all_assignments_of(node_id), epoch=1, index=1, complete=True
+                )
+            )
             assert messages_in(mirror) == messages_in(whole)
 
     def of(self, node_id: str) -> dict[str, FailoverImages]:

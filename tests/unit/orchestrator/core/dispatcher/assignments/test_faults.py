@@ -6,7 +6,7 @@ import pytest
 from swarm.v1.types_pb2 import Volume
 
 from orchestrator.core.dispatcher.assignments import proxies, task_records, tracker, volumes
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.store import Create, kinds
 from orchestrator.core.store.faults import Faults
 from orchestrator.features.findings.cluster.faults import fault_findings
@@ -55,8 +55,8 @@ async def test_a_manager_starts_and_continues_beside_an_object_that_raises(
     with monkeypatch.context() as patch:
         raising(patch, *bug)
         with pytest.raises(KeyError):
-            Mirrors(world.store.snapshot())
-        mirrors = Mirrors(world.store.snapshot(), faults=faults)
+            AssignmentTracker(world.store.snapshot())
+        mirrors = AssignmentTracker(world.store.snapshot(), faults=faults)
     with monkeypatch.context() as patch:
         snapshot = await world.commit(of_db("t3", 7))
         raising(patch, *bug)
@@ -68,20 +68,20 @@ async def test_a_manager_starts_and_continues_beside_an_object_that_raises(
 
     mirrors.apply(snapshot := await world.commit(of_db("t4", 8)), [(kinds.TASK, "t4")])
     assert not faults.found
-    assert complete(mirrors, "n1").objects == complete(Mirrors(snapshot), "n1").objects
+    assert complete(mirrors, "n1").objects == complete(AssignmentTracker(snapshot), "n1").objects
 
 
 async def test_a_volume_that_raises_keeps_no_task_from_the_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     world, faults = await two_services(), Faults()
     snapshot = await world.commit(Create(Volume(id="v", spec={"name": "bad"})))
     raising(monkeypatch, volumes, "is_single_writer", lambda _: True)
-    assert complete(Mirrors(snapshot, faults=faults), "n1").names(TASK) == {"t1", "t2"}
+    assert complete(AssignmentTracker(snapshot, faults=faults), "n1").names(TASK) == {"t1", "t2"}
     assert [(each.type, each.name) for each in fault_findings(snapshot, faults.found)] == [("volume", "bad")]
 
 
 async def test_mirrors_that_an_exception_left_half_updated_are_rebuilt(monkeypatch: pytest.MonkeyPatch) -> None:
     world = await two_services()
-    mirrors, snapshot = Mirrors(world.store.snapshot()), await world.commit(of_db("t3", 7))
+    mirrors, snapshot = AssignmentTracker(world.store.snapshot()), await world.commit(of_db("t3", 7))
     with monkeypatch.context() as patch, pytest.raises(KeyError):
         raising(patch, task_records, "phase_of", lambda *_: True)
         mirrors.apply(snapshot, [(kinds.TASK, "t3")])

@@ -10,7 +10,7 @@ from swarm.v1 import types_pb2 as types
 from agent.session.mirror import Mirror, Self
 from agent.session.mirror_file import MirrorFile
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from tests.support.managers.dispatcher_worlds import BACK, INGRESS, World, revision, task
 
@@ -22,13 +22,13 @@ def as_set(fragments: list[bytes], index: int, *, complete: bool = False) -> dis
 
 async def test_only_changes_that_agents_need_are_sent() -> None:
     world = World()
-    mirrors = Mirrors(await world.initialize())
+    mirrors = AssignmentTracker(await world.initialize())
 
     async def sent(changed: types.Cluster | types.Node) -> set[wire.Key]:
         kind = kinds.NODE if isinstance(changed, types.Node) else kinds.CLUSTER
         diff = mirrors.apply(await world.commit(Update(changed)), [(kind, changed.id)])
         assert diff is not None
-        return set(diff.of("n1"))
+        return set(diff.changes_for_node("n1"))
 
     def cluster() -> types.Cluster:
         assert mirrors.snapshot.cluster is not None
@@ -52,7 +52,7 @@ async def test_only_changes_that_agents_need_are_sent() -> None:
     changed = cluster()
     changed.ClearField("mesh")
     assert await sent(changed) == {wire.MESH}
-    assert not any(change.HasField("mesh") for change in as_set(mirrors.complete("n1"), 1).changes)
+    assert not any(change.HasField("mesh") for change in as_set(mirrors.all_assignments_of("n1"), 1).changes)
 
 
 @pytest.mark.parametrize(("number", "reached"), [(1, {"t1", "t3"}), (2, {"t2"})])
@@ -62,8 +62,10 @@ async def test_a_node_uses_only_the_tasks_that_it_can_reach(number: int, reached
     cluster, ingress = copy_of(snapshot.cluster), copy_of(snapshot.networks[INGRESS])
     cluster.mesh.cut_off[:], ingress.encrypted = [2], True
     tasks = [Create(task(f"t{each}", f"n{each}", INGRESS, BACK, address=each)) for each in (1, 2, 3)]
-    mirrors = Mirrors(await world.commit(Update(cluster), Update(ingress), Create(revision("r1", "web")), *tasks))
-    mirror.receive(as_set(mirrors.complete(me.node_id), mirrors.index, complete=True))
+    mirrors = AssignmentTracker(
+        await world.commit(Update(cluster), Update(ingress), Create(revision("r1", "web")), *tasks)
+    )
+    mirror.receive(as_set(mirrors.all_assignments_of(me.node_id), mirrors.index, complete=True))
     serving = {
         overlay.network.id: {one.task_id for one in overlay.endpoints if one.serving}
         for overlay in mirror.network_view(me).overlays
@@ -75,14 +77,14 @@ async def test_a_node_uses_only_the_tasks_that_it_can_reach(number: int, reached
 @pytest.mark.parametrize("compact_above", [0, 1 << 20])
 async def test_a_network_that_becomes_encrypted_is_stored_so(compact_above: int, tmp_path: Path) -> None:
     world, mirror, file = World(), Mirror(), MirrorFile(tmp_path / "assignments", compact_above)
-    mirrors = Mirrors(await world.initialize())
+    mirrors = AssignmentTracker(await world.initialize())
 
     def receive(fragments: list[bytes], *, complete: bool) -> None:
         parts = mirror.receive(as_set(fragments, mirrors.index, complete=complete))
         assert parts is not None
         file.write(file.entry(parts, mirror))
 
-    receive(mirrors.complete("n1"), complete=True)
+    receive(mirrors.all_assignments_of("n1"), complete=True)
     assert mirrors.snapshot.cluster is not None
     cluster, ingress = copy_of(mirrors.snapshot.cluster), copy_of(mirrors.snapshot.networks[INGRESS])
     cluster.mesh.step, ingress.encrypted = 4, True
@@ -90,9 +92,9 @@ async def test_a_network_that_becomes_encrypted_is_stored_so(compact_above: int,
         await world.commit(Update(cluster), Update(ingress)), [(kinds.CLUSTER, cluster.id), (kinds.NETWORK, INGRESS)]
     )
     assert diff is not None
-    receive(list(diff.of("n1").values()), complete=False)
+    receive(list(diff.changes_for_node("n1").values()), complete=False)
     if not compact_above:
-        receive(mirrors.complete("n1", mirror.holdings().sections), complete=True)
+        receive(mirrors.all_assignments_of("n1", mirror.holdings().sections), complete=True)
 
     loaded = file.load()
     assert loaded is not None and loaded.networks[INGRESS].encrypted and loaded.meshes[MESH_KEY].step == 4

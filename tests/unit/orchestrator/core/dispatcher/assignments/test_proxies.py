@@ -32,11 +32,11 @@ async def test_proxy_nodes_get_the_routes_with_their_certificates_and_secrets() 
     web = routed("web", Route(domain="a.example.com"), own)
     diff = await swarm.commit(Create(web), Create(certificate("exact", "a.example.com")))
     assert swarm.held("n1").keys() == {"proxy", "web", "exact", "pem"}
-    assert diff.concerned() == {"n1"}
+    assert diff.affected_nodes() == {"n1"}
 
     failed = copy_of(swarm.snapshot.table(kinds.SITE_CERTIFICATE)["exact"])
     failed.renew_at.seconds = 60
-    assert (await swarm.commit(Update(failed))).concerned() == set()
+    assert (await swarm.commit(Update(failed))).affected_nodes() == set()
 
     await swarm.commit(swarm.select("node.hostname==host2"))
     assert not swarm.held("n1") and swarm.held("n2")["exact"].private_key_pem == b"key"
@@ -92,8 +92,8 @@ async def test_a_change_of_one_route_sends_only_its_service() -> None:
     changed = copy_of(swarm.snapshot.services["s7"])
     changed.spec.routes[0].sticky = True
     diff = await swarm.commit(Update(changed))
-    assert diff.concerned() == {"n1"}
-    assert list(diff.of("n1")) == [wire.Key(dispatcher.ASSIGNED_KIND_OTHER, "swarm.v1.RoutedService/s7")]
+    assert diff.affected_nodes() == {"n1"}
+    assert list(diff.changes_for_node("n1")) == [wire.Key(dispatcher.ASSIGNED_KIND_OTHER, "swarm.v1.RoutedService/s7")]
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -11,7 +11,7 @@ from agent.session.interest import KEEP, TRIAL, Uses
 from agent.session.mirror import Mirror
 from orchestrator.core.dispatcher.assignments.large_services import VARIABLE, Threshold
 from orchestrator.core.dispatcher.assignments.samples import BACKENDS, SampleReader
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.store import Change, Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
 from tests.support.managers.dispatcher_worlds import BACK, FRONT, INGRESS, World, revision, service, task
 from tests.support.managers.dispatchers import Agent, swarm_of
@@ -37,14 +37,14 @@ class Nodes:
 
     def __init__(self, world: World, threshold: Threshold) -> None:
         snapshot, self.watch = world.store.watch()
-        self.mirrors = Mirrors(snapshot, threshold)
+        self.mirrors = AssignmentTracker(snapshot, threshold)
         self.held = {SampleReader(id_): Mirror() for id_ in sorted(snapshot.nodes.ids())}
         for reader in self.held:
             self.connect(reader)
 
     def connect(self, reader: SampleReader) -> None:
         held = dict(self.held[reader].holdings().sections)
-        self.send(reader, *self.mirrors.complete(reader.node_id, held, reader), complete=True)
+        self.send(reader, *self.mirrors.all_assignments_of(reader.node_id, held, reader), complete=True)
 
     def send(self, reader: SampleReader, *fragments: bytes, complete: bool = False) -> None:
         message = dispatcher.Assignments.FromString(b"".join(fragments))
@@ -58,17 +58,19 @@ class Nodes:
             return []
         diff = self.mirrors.apply(events.snapshot, [(change.kind, change.id) for change in events.changes or ()])
         assert diff is not None
-        concerned, sizes = diff.concerned(), []
+        concerned, sizes = diff.affected_nodes(), []
         for reader in self.held:
-            if (concerned is None or reader.node_id in concerned) and (changes := diff.of(reader.node_id, reader)):
+            if (concerned is None or reader.node_id in concerned) and (
+                changes := diff.changes_for_node(reader.node_id, reader)
+            ):
                 self.send(reader, *changes.values())
                 sizes.append(len(changes))
         return sizes
 
 
-def check(reader: SampleReader, held: Mirror, plain: Mirrors) -> None:
+def check(reader: SampleReader, held: Mirror, plain: AssignmentTracker) -> None:
     """Compares what a node holds with what it would get if no service was large."""
-    full, message = Mirror(), dispatcher.Assignments.FromString(b"".join(plain.complete(reader.node_id)))
+    full, message = Mirror(), dispatcher.Assignments.FromString(b"".join(plain.all_assignments_of(reader.node_id)))
     message.complete = True
     full.receive(message)
     assert held.services == full.services
@@ -116,14 +118,14 @@ async def test_nodes_hold_true_and_sufficient_samples_in_any_history(seed: int) 
         nodes.follow()
         chosen = rng.choice(list(nodes.held))
         if rng.random() < 0.05:
-            nodes.mirrors = Mirrors(nodes.mirrors.snapshot, Threshold(0, 3))
+            nodes.mirrors = AssignmentTracker(nodes.mirrors.snapshot, Threshold(0, 3))
             for reader in nodes.held:
                 nodes.connect(reader)
         elif rng.random() < 0.3:
             nodes.connect(chosen)
         else:
-            nodes.send(chosen, *nodes.mirrors.samples.want(chosen, set(rng.sample(groups, 2))).values())
-        plain = Mirrors(nodes.mirrors.snapshot)
+            nodes.send(chosen, *nodes.mirrors.samples.set_wanted_groups(chosen, set(rng.sample(groups, 2))).values())
+        plain = AssignmentTracker(nodes.mirrors.snapshot)
         for reader, held in nodes.held.items():
             check(reader, held, plain)
 

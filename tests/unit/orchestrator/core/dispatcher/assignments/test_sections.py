@@ -7,16 +7,16 @@ from swarm.v1 import types_pb2 as types
 
 from agent.session.mirror import Mirror, Self
 from agent.session.mirror_file import MirrorFile
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from tests.support.managers.dispatcher_worlds import BACK, FRONT, World, node, service, task
 
 ME = Self("n1", 1, "192.0.2.1")
 
 
-def connect(mirror: Mirror, mirrors: Mirrors) -> dispatcher.Assignments:
+def connect(mirror: Mirror, mirrors: AssignmentTracker) -> dispatcher.Assignments:
     held = dict(mirror.holdings().sections)
-    message = dispatcher.Assignments.FromString(b"".join(mirrors.complete("n1", held)))
+    message = dispatcher.Assignments.FromString(b"".join(mirrors.all_assignments_of("n1", held)))
     message.complete = True
     mirror.receive(message)
     return message
@@ -28,7 +28,9 @@ async def test_an_agent_gets_only_what_differs_from_its_disk(tmp_path: Path) -> 
     web = service("web", BACK)
     web.published_ports.add(published_port=80, target_port=80, host_ip="127.0.0.1")
     tasks = [task(f"t{number}", f"n{number}", BACK, address=number + 4) for number in range(1, 40)]
-    mirrors = Mirrors(await world.commit(Create(web), Create(task("f", "n1", FRONT, address=99)), *map(Create, tasks)))
+    mirrors = AssignmentTracker(
+        await world.commit(Create(web), Create(task("f", "n1", FRONT, address=99)), *map(Create, tasks))
+    )
     first = Mirror()
     packed, whole = connect(first, mirrors), first.complete_set()
     assert len(first.network_view(ME).peers) == 799
@@ -53,8 +55,8 @@ async def test_an_agent_gets_only_what_differs_from_its_disk(tmp_path: Path) -> 
 async def test_no_node_is_notified_that_a_node_without_endpoints_is_down() -> None:
     world = World()
     await world.initialize()
-    mirrors = Mirrors(await world.commit(Create(task("t1", "n1"))))
+    mirrors = AssignmentTracker(await world.commit(Create(task("t1", "n1"))))
     down = copy_of(mirrors.snapshot.nodes["n1"])
     down.status.state = types.NODE_STATE_DOWN
     diff = mirrors.apply(await world.commit(Update(down)), [(kinds.NODE, "n1")])
-    assert diff is not None and diff.concerned() == set()
+    assert diff is not None and diff.affected_nodes() == set()

@@ -7,7 +7,7 @@ from swarm.v1.dispatcher_pb2 import Endpoint, ServiceEndpoint
 from agent.network.container.rules import balancing
 from agent.network.dns.records import network_records
 from agent.network.view import NetworkView, OverlayView
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.store import Create, SetTaskStatus, Update, copy_of, kinds
 from tests.support.managers.dispatcher_worlds import BACK, INGRESS, World, complete, revision, service, task
 
@@ -39,7 +39,7 @@ async def test_names_lead_to_starting_tasks_while_none_is_healthy(check: str, st
         made = task(state, "n3" if state == "lost" else "n1", BACK, INGRESS, address=number, desired=desired)
         made.status.CopyFrom(STATUSES.get(state, PROBING))
         await world.commit(Create(made))
-    held = complete(Mirrors(await world.commit(Update(lost))), "n1").objects.values()
+    held = complete(AssignmentTracker(await world.commit(Update(lost))), "n1").objects.values()
     back, ingress = (
         OverlayView(
             types.Network(id=id_),
@@ -59,7 +59,9 @@ async def test_traffic_avoids_a_silent_node_only_if_it_can_go_elsewhere() -> Non
     await world.initialize()
     old = task("old", "n3", BACK, INGRESS, address=5)
     old.status.CopyFrom(STATUSES["healthy"])
-    mirrors = Mirrors(await world.commit(Create(revision("r1", "web")), Create(service("web", BACK)), Create(old)))
+    mirrors = AssignmentTracker(
+        await world.commit(Create(revision("r1", "web")), Create(service("web", BACK)), Create(old))
+    )
 
     async def serving(change) -> list[set[str]]:
         mirrors.apply(await world.commit(change), [(kinds.TASK, "new"), (kinds.NODE, "n3")])

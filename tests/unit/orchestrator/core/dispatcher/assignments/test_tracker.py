@@ -8,7 +8,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
 from tests.support import widget
 from tests.support.effort import at_most_lines
@@ -48,7 +48,7 @@ async def test_a_node_holds_its_tasks_their_networks_and_all_that_is_on_them() -
         Create(task("t2", "n2", BACK, address=6)),
         Create(task("t3", "n2", FRONT, address=7)),
     )
-    mirrors = Mirrors(snapshot)
+    mirrors = AssignmentTracker(snapshot)
 
     first = complete(mirrors, "n1")
     assert first.names(TASK) == {"t1"}
@@ -69,7 +69,7 @@ async def test_a_report_of_a_node_reaches_its_tasks_only_if_it_concerns_them() -
     named.spec.task.container.hostname = "{{.Node.Hostname}}"
     await world.initialize()
     tasks = [Create(task(f"t{number}", "n1", BACK, address=number)) for number in range(3, 250)]
-    mirrors = Mirrors(await world.commit(Create(named), Create(service("web", BACK)), *tasks))
+    mirrors = AssignmentTracker(await world.commit(Create(named), Create(service("web", BACK)), *tasks))
 
     async def reported(**description: Any) -> Any:
         changed = copy_of(world.store.snapshot().nodes["n1"])
@@ -81,7 +81,7 @@ async def test_a_report_of_a_node_reaches_its_tasks_only_if_it_concerns_them() -
         mirrors.apply(snapshot, [(kinds.NODE, "n1")])
     before = complete(mirrors, "n1").objects
     mirrors.apply(await reported(hostname="renamed"), [(kinds.NODE, "n1")])
-    assert before != complete(mirrors, "n1").objects == complete(Mirrors(mirrors.snapshot), "n1").objects
+    assert before != complete(mirrors, "n1").objects == complete(AssignmentTracker(mirrors.snapshot), "n1").objects
 
 
 async def test_standalone_containers_are_known_on_their_networks() -> None:
@@ -89,7 +89,7 @@ async def test_standalone_containers_are_known_on_their_networks() -> None:
     world = World()
     await world.initialize()
     snapshot = await world.commit(Create(task("t1", "n2", BACK)))
-    mirrors = Mirrors(snapshot)
+    mirrors = AssignmentTracker(snapshot)
     mirror, other = complete(mirrors, "n1"), complete(mirrors, "n2")
 
     async def change(**more: Any) -> None:
@@ -100,11 +100,15 @@ async def test_standalone_containers_are_known_on_their_networks() -> None:
         diff = mirrors.apply(await world.commit(Update(changed)), [(kinds.NODE, "n1")])
         assert diff is not None
         for node_id, held in (("n1", mirror), ("n2", other)):
-            held.take(wire.messages(list(diff.of(node_id).values()), epoch=1, index=mirrors.index, complete=False))
+            held.take(
+                wire.messages(
+                    list(diff.changes_for_node(node_id).values()), epoch=1, index=mirrors.index, complete=False
+                )
+            )
             assert (
                 held.objects
                 == complete(mirrors, node_id).objects
-                == complete(Mirrors(mirrors.snapshot), node_id).objects
+                == complete(AssignmentTracker(mirrors.snapshot), node_id).objects
             )
 
     given = types.NetworkAttachment(network_id=BACK, address="10.0.0.9/20", aliases=["traefik", "proxy"])
@@ -132,18 +136,22 @@ async def test_a_node_does_not_hear_of_a_global_task_before_it_is_assigned() -> 
     await world.initialize()
     waiting = task("t1", "n1", BACK, state=types.TASK_STATE_PENDING)
     snapshot = await world.commit(Create(revision("r1", "web")), Create(service("web", BACK)))
-    mirrors = Mirrors(snapshot)
+    mirrors = AssignmentTracker(snapshot)
     mirror = complete(mirrors, "n1")
     snapshot = await world.commit(Create(waiting))
     diff = mirrors.apply(snapshot, [(kinds.TASK, "t1")])
     assert diff is not None
-    assert not diff.of("n1") and not complete(mirrors, "n1").names(TASK) and not complete(mirrors, "n1").names(REVISION)
+    assert (
+        not diff.changes_for_node("n1")
+        and not complete(mirrors, "n1").names(TASK)
+        and not complete(mirrors, "n1").names(REVISION)
+    )
 
     placed = copy_of(snapshot.tasks["t1"])
     placed.status.state = types.TASK_STATE_ASSIGNED
     diff = mirrors.apply(await world.commit(Update(placed)), [(kinds.TASK, "t1")])
     assert diff is not None
-    mirror.take(wire.messages(list(diff.of("n1").values()), epoch=1, index=mirrors.index, complete=False))
+    mirror.take(wire.messages(list(diff.changes_for_node("n1").values()), epoch=1, index=mirrors.index, complete=False))
     assert mirror.names(TASK) == {"t1"}
     assert mirror.objects == complete(mirrors, "n1").objects
 
@@ -151,7 +159,7 @@ async def test_a_node_does_not_hear_of_a_global_task_before_it_is_assigned() -> 
 async def test_an_endpoint_serves_while_its_task_runs_healthy_and_is_wanted() -> None:
     world = World()
     await world.initialize()
-    mirrors = Mirrors(await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED))))
+    mirrors = AssignmentTracker(await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED))))
 
     def serving() -> bool:
         mirror = complete(mirrors, "n1")
@@ -180,24 +188,24 @@ async def test_an_endpoint_serves_while_its_task_runs_healthy_and_is_wanted() ->
     assert serving()
     await step(SetDesiredState("t1", types.TASK_STATE_SHUTDOWN))
     assert not serving()
-    assert mirrors.is_stopping("n1")
+    assert mirrors.has_stopping_task("n1")
     await step(SetTaskStatus("t1", types.TaskStatus(state=types.TASK_STATE_SHUTDOWN)))
     assert complete(mirrors, "n1").names(ENDPOINT) == set()
     assert complete(mirrors, "n1").names(NETWORK) == {INGRESS}
-    assert not mirrors.is_stopping("n1")
+    assert not mirrors.has_stopping_task("n1")
 
 
 async def test_endpoints_that_begin_to_serve_may_wait_for_others_of_their_service() -> None:
     world = World()
     await world.initialize()
-    mirrors = Mirrors(world.store.snapshot())
+    mirrors = AssignmentTracker(world.store.snapshot())
     running = types.TaskStatus(state=types.TASK_STATE_RUNNING)
 
     async def may_wait(task_id: str, change: object) -> bool:
         diff = mirrors.apply(await world.commit(change), [(kinds.TASK, task_id)])  # type: ignore[arg-type]
         assert diff is not None
-        assert diff.of("n1")
-        return diff.may_wait(diff.of("n1"))
+        assert diff.changes_for_node("n1")
+        return diff.may_be_delayed(diff.changes_for_node("n1"))
 
     for number, task_id in enumerate(("t1", "t2")):
         new = Create(task(task_id, "n1", BACK, address=5 + number, state=types.TASK_STATE_ASSIGNED))
@@ -211,53 +219,55 @@ async def test_endpoints_that_begin_to_serve_may_wait_for_others_of_their_servic
 async def test_an_agent_hears_nothing_of_the_statuses_that_it_reported() -> None:
     world = World()
     await world.initialize()
-    mirrors = Mirrors(await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED))))
+    mirrors = AssignmentTracker(await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED))))
     status = types.TaskStatus(state=types.TASK_STATE_PREPARING, message="pulling image")
     diff = mirrors.apply(await world.commit(SetTaskStatus("t1", status)), [(kinds.TASK, "t1")])
     assert diff is not None
-    assert diff.concerned() == set()
+    assert diff.affected_nodes() == set()
 
 
 async def test_a_change_on_a_network_concerns_only_the_nodes_on_it() -> None:
     world = World()
     await world.initialize(5)
-    mirrors = Mirrors(await world.commit(Create(task("t1", "n1", BACK)), Create(task("t2", "n2", BACK, address=6))))
+    mirrors = AssignmentTracker(
+        await world.commit(Create(task("t1", "n1", BACK)), Create(task("t2", "n2", BACK, address=6)))
+    )
     snapshot = await world.commit(SetDesiredState("t1", types.TASK_STATE_SHUTDOWN))
     diff = mirrors.apply(snapshot, [(kinds.TASK, "t1")])
     assert diff is not None
-    assert diff.concerned() == {"n1", "n2"}
+    assert diff.affected_nodes() == {"n1", "n2"}
     assert diff.nodes_that_must_acknowledge() == {"n1", "n2"}
-    assert list(diff.of("n2")) == [wire.endpoint_key(BACK, "t1")]
-    assert set(diff.of("n1")) == {wire.endpoint_key(BACK, "t1"), wire.task_key("t1")}
-    assert diff.of("n3") == {}
+    assert list(diff.changes_for_node("n2")) == [wire.endpoint_key(BACK, "t1")]
+    assert set(diff.changes_for_node("n1")) == {wire.endpoint_key(BACK, "t1"), wire.task_key("t1")}
+    assert diff.changes_for_node("n3") == {}
 
 
 async def test_a_change_on_the_ingress_network_concerns_every_node() -> None:
     world = World()
     await world.initialize()
-    mirrors = Mirrors(world.store.snapshot())
+    mirrors = AssignmentTracker(world.store.snapshot())
     diff = mirrors.apply(await world.commit(Create(task("t1", "n1", INGRESS))), [(kinds.TASK, "t1")])
     assert diff is not None
-    assert diff.concerned() is None
+    assert diff.affected_nodes() is None
     assert diff.nodes_that_must_acknowledge() is None
-    assert wire.endpoint_key(INGRESS, "t1") in diff.of("n3")
+    assert wire.endpoint_key(INGRESS, "t1") in diff.changes_for_node("n3")
 
 
 async def test_a_new_node_is_a_peer_of_all_others_and_not_of_itself() -> None:
     world = World()
     await world.initialize()
-    mirrors = Mirrors(world.store.snapshot())
+    mirrors = AssignmentTracker(world.store.snapshot())
     diff = mirrors.apply(await world.commit(Create(node(4))), [(kinds.NODE, "n4")])
     assert diff is not None
-    assert list(diff.of("n1")) == [wire.peer_key("n4")]
-    assert diff.of("n4") == {}
+    assert list(diff.changes_for_node("n1")) == [wire.peer_key("n4")]
+    assert diff.changes_for_node("n4") == {}
     assert diff.nodes_that_must_acknowledge() == set()  # no node's endpoint table changes
 
 
 async def test_a_service_that_is_being_removed_has_no_name_any_more() -> None:
     world = World()
     await world.initialize()
-    mirrors = Mirrors(await world.commit(Create(service("web", BACK)), Create(task("t1", "n1", BACK))))
+    mirrors = AssignmentTracker(await world.commit(Create(service("web", BACK)), Create(task("t1", "n1", BACK))))
     assert complete(mirrors, "n1").names(SERVICE) == {f"{BACK}/web"}
     removing = copy_of(world.store.snapshot().services["web"])
     removing.removing = True
@@ -268,7 +278,7 @@ async def test_a_service_that_is_being_removed_has_no_name_any_more() -> None:
 async def test_lost_events_and_a_new_ingress_network_rebuild_all_mirrors() -> None:
     world = World()
     await world.commit(Create(types.Cluster(id="c1", epoch=1)), Create(node(1)))
-    mirrors = Mirrors(world.store.snapshot())
+    mirrors = AssignmentTracker(world.store.snapshot())
     assert mirrors.apply(world.store.snapshot(), None) is None
     assert mirrors.apply(await world.commit(Create(network(INGRESS, ingress=True))), [(kinds.NETWORK, INGRESS)]) is None
     assert complete(mirrors, "n1").names(NETWORK) == {INGRESS}
@@ -290,7 +300,7 @@ async def test_only_nodes_whose_tasks_name_an_object_get_it() -> None:
         await world.commit(Create(revision("r1", "web", widget="w1")), Create(revision("r2", "db")))
         await world.commit(Create(wheel("w1")), Create(wheel("w2")))
         await world.commit(Create(task("t1", "n1", BACK)), Create(task("t2", "n2", BACK, address=6, revision_id="r2")))
-        mirrors = Mirrors(world.store.snapshot())
+        mirrors = AssignmentTracker(world.store.snapshot())
         first, second = complete(mirrors, "n1"), complete(mirrors, "n2")
         assert (first.names(OTHER), second.names(OTHER)) == ({"swarm.v1.Widget/w1"}, set())
         (carrier,) = (found for key, found in first.objects.items() if key.kind == OTHER)
@@ -299,13 +309,13 @@ async def test_only_nodes_whose_tasks_name_an_object_get_it() -> None:
         changed = copy_of(world.store.snapshot().table(widget.WIDGET)["w1"])
         changed.spec.colour = "blue"
         diff = mirrors.apply(await world.commit(Update(changed)), [(widget.WIDGET, "w1")])
-        assert diff is not None and diff.concerned() == {"n1"}
-        assert b"blue" in b"".join(diff.of("n1").values())
+        assert diff is not None and diff.affected_nodes() == {"n1"}
+        assert b"blue" in b"".join(diff.changes_for_node("n1").values())
 
         ended = SetTaskStatus("t1", types.TaskStatus(state=types.TASK_STATE_COMPLETE))
         diff = mirrors.apply(await world.commit(ended), [(kinds.TASK, "t1")])
         assert diff is not None
-        first.take(wire.messages(diff.of("n1").values(), epoch=1, index=diff.index, complete=False))
+        first.take(wire.messages(diff.changes_for_node("n1").values(), epoch=1, index=diff.index, complete=False))
         assert first.names(OTHER) == complete(mirrors, "n1").names(OTHER) == set()
         assert first.names(REVISION) == {"r1"}
 
@@ -314,7 +324,7 @@ async def _random_history(rng: random.Random) -> None:
     world = World()
     await world.initialize(4)
     await world.commit(Create(revision("r1", "web", widget="w1")), Create(revision("r2", "web", widget="w2")))
-    mirrors = Mirrors(world.store.snapshot())
+    mirrors = AssignmentTracker(world.store.snapshot())
     nodes = ["n1", "n2", "n3", "n4"]
     held = {node_id: complete(mirrors, node_id) for node_id in nodes}
     _, watch = world.store.watch()
@@ -328,12 +338,12 @@ async def _random_history(rng: random.Random) -> None:
         assert events.changes is not None
         diff = mirrors.apply(events.snapshot, [(change.kind, change.id) for change in events.changes])
         assert diff is not None
-        concerned = diff.concerned()
+        concerned = diff.affected_nodes()
         for node_id in nodes:
-            changes = diff.of(node_id)
+            changes = diff.changes_for_node(node_id)
             assert not changes or concerned is None or node_id in concerned
             held[node_id].take(wire.messages(changes.values(), epoch=1, index=diff.index, complete=False))
-        fresh = Mirrors(events.snapshot)
+        fresh = AssignmentTracker(events.snapshot)
         for node_id in nodes:
             wanted = _without_reported(complete(fresh, node_id))
             assert _without_reported(complete(mirrors, node_id)) == wanted
@@ -411,13 +421,13 @@ async def test_the_last_task_takes_connections_until_its_successor_can() -> None
     snapshot = await world.commit(
         Create(revision("r1", "web")), Create(service("web", BACK)), Create(task("old", "n1", BACK))
     )
-    mirrors = Mirrors(snapshot)
+    mirrors = AssignmentTracker(snapshot)
 
     async def serving(change: Any) -> set[str]:
         snapshot = await world.commit(change)
         mirrors.apply(snapshot, [(kinds.TASK, change.object.id if isinstance(change, Create) else change.task_id)])
         found = []
-        for same in (mirrors, Mirrors(snapshot)):
+        for same in (mirrors, AssignmentTracker(snapshot)):
             held = complete(same, "n1").objects.values()
             found.append({each.endpoint.task_id for each in held if each.endpoint.serving})
         assert found[0] == found[1]
@@ -436,15 +446,15 @@ async def test_only_nodes_with_tasks_of_a_service_get_its_logins() -> None:
     world = World()
     await world.initialize(2)
     await world.commit(Create(service("web")), Create(revision("r1", "web")))
-    mirrors = Mirrors(await world.commit(Create(task("t1", "n1"))))
+    mirrors = AssignmentTracker(await world.commit(Create(task("t1", "n1"))))
     first = complete(mirrors, "n1")
     assert first.names(OTHER) == set()
     login = types.LoginSpec(name="r.example", username="me", password="mine")
     changes = (Create(types.ServiceLogins(id="web", logins=[login])), Remove(kinds.SERVICE_LOGINS, "web"))
     for change, names in zip(changes, ({"swarm.v1.ServiceLogins/web"}, set()), strict=True):
         diff = mirrors.apply(await world.commit(change), [(kinds.SERVICE_LOGINS, "web")])
-        assert diff is not None and diff.concerned() == {"n1"}
-        first.take(wire.messages(diff.of("n1").values(), epoch=1, index=diff.index, complete=False))
+        assert diff is not None and diff.affected_nodes() == {"n1"}
+        first.take(wire.messages(diff.changes_for_node("n1").values(), epoch=1, index=diff.index, complete=False))
         assert first.names(OTHER) == complete(mirrors, "n1").names(OTHER) == names
         assert all(found.memory_only for key, found in first.objects.items() if key.kind == OTHER)
         assert complete(mirrors, "n2").names(OTHER) == set()

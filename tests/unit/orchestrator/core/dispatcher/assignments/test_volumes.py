@@ -6,7 +6,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.assignments import wire
-from orchestrator.core.dispatcher.assignments.tracker import Mirrors
+from orchestrator.core.dispatcher.assignments.tracker import AssignmentTracker
 from orchestrator.core.store import Change, Create, Remove, Update, copy_of, kinds
 from tests.support.managers.dispatcher_worlds import ReferenceMirror, World
 
@@ -23,16 +23,20 @@ def volume(primary: str = "", *copies: str, next_node: str = "") -> types.Volume
 
 async def test_each_node_hears_of_the_volumes_that_it_has_or_had() -> None:
     world = World()
-    mirrors = Mirrors(await world.initialize())
+    mirrors = AssignmentTracker(await world.initialize())
     held = {node_id: ReferenceMirror() for node_id in NODES}
 
     async def after(change: Change, key: tuple[object, str]) -> Sequence[str]:
         diff = mirrors.apply(await world.commit(change), [key])  # type: ignore[list-item]
         assert diff is not None
         for node_id, mirror in held.items():
-            mirror.take(wire.messages(list(diff.of(node_id).values()), epoch=1, index=mirrors.index, complete=False))
+            mirror.take(
+                wire.messages(
+                    list(diff.changes_for_node(node_id).values()), epoch=1, index=mirrors.index, complete=False
+                )
+            )
             whole = ReferenceMirror()
-            fresh = Mirrors(mirrors.snapshot).complete(node_id)
+            fresh = AssignmentTracker(mirrors.snapshot).all_assignments_of(node_id)
             whole.take(wire.messages(fresh, epoch=1, index=mirrors.index, complete=True))
             assert mirror.names(dispatcher.ASSIGNED_KIND_OTHER) == whole.names(dispatcher.ASSIGNED_KIND_OTHER)
         return [node_id for node_id in NODES if held[node_id].names(dispatcher.ASSIGNED_KIND_OTHER)]

@@ -60,7 +60,7 @@ async def test_a_follower_relays_nodes_soon_and_is_otherwise_quiet(beats) -> Non
     gaps = [later[0] - earlier[0] for earlier, later in itertools.pairwise(beats[2:])]
     assert gaps and gaps == pytest.approx([gap] * len(gaps), abs=0.01)
     assert gap < SILENT_TICKS * INTERVAL
-    relay.alive("n1")
+    relay.heartbeat_received("n1")
     await asyncio.sleep(INTERVAL + 0.01)
     assert beats[-1][1] == ["n1"]
     await cancel_and_wait(running)
@@ -76,7 +76,7 @@ async def test_a_follower_sends_one_message_when_it_has_heard_its_nodes(beats, h
     beats.clear()
     began = asyncio.get_running_loop().time()
     for node_id in heard:
-        relay.alive(node_id)
+        relay.heartbeat_received(node_id)
     await asyncio.sleep(1.0)
     assert beats == [(pytest.approx(began + delay, abs=0.01), heard)]
     await cancel_and_wait(running)
@@ -88,7 +88,7 @@ async def test_a_follower_has_raft_check_a_leader_whose_heartbeat_is_late() -> N
         Store(),
         node_id="m2",
         leadership=lambda: Leadership(1, "m1", False, False),
-        make_uplink=lambda *_: None,
+        make_leader_link=lambda *_: None,
         election_timeout=lambda: 0.6,
         is_current=lambda: True,
         check_leader=check,
@@ -99,7 +99,7 @@ async def test_a_follower_has_raft_check_a_leader_whose_heartbeat_is_late() -> N
     watching = asyncio.create_task(follower.loops()["leader contact"]())
     await asyncio.sleep(0.1)
     for _ in range(10):
-        follower.leader_alive()
+        follower.record_leader_heartbeat()
         await asyncio.sleep(LEADER_BEAT)
     check.assert_not_called()
     await asyncio.sleep(BEAT_MARGIN + 0.01)
@@ -122,7 +122,7 @@ async def test_a_leader_notices_a_silent_follower_until_its_relay_ends(monkeypat
 
     async def counts_after(seconds: float) -> tuple[int, int]:
         await asyncio.sleep(seconds)
-        return own.check_leader.call_count, leader.relay_silent.call_count
+        return own.check_leader.call_count, leader.relay_fell_silent.call_count
 
     assert await counts_after(6 * FOLLOWER_BEAT + 0.01) == (0, 0)
     assert await counts_after(BEAT_MARGIN) == (1, 0)

@@ -9,7 +9,7 @@ import pytest
 from swarm.identity.peers import Peer, Role
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
-from orchestrator.core.dispatcher.leader.hub import relay_reporter
+from orchestrator.core.dispatcher.leader.hub import reporter_name_of_relay
 from orchestrator.core.dispatcher.relay import server
 from orchestrator.core.dispatcher.relay.server import RelayServicer
 
@@ -21,8 +21,8 @@ async def test_no_connection_is_taken_for_an_earlier_one(monkeypatch: pytest.Mon
     reporters: list[str] = []
 
     def opened(connection: Any) -> None:
-        reporters.append(relay_reporter(connection))
-        connection.alive(1.0, 0.0)
+        reporters.append(reporter_name_of_relay(connection))
+        connection.send_heartbeat(1.0, 0.0)
 
     hub: Any = SimpleNamespace(period=1.0, election_timeout=lambda: 0.6, check_leader=lambda: None)
     leader: Any = SimpleNamespace(relay_opened=opened, relay_closed=lambda _: None, period=1.0)

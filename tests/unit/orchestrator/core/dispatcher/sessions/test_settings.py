@@ -14,18 +14,18 @@ async def test_every_session_hears_of_managers_and_only_its_own_hears_of_a_worke
     worker = copy_of(world.store.snapshot().nodes["n1"])
     worker.spec.labels["disk"] = "ssd"
     assert not source.update(await world.commit(Update(worker)), 1.0)
-    assert source.of("n1").node.spec.labels["disk"] == "ssd"
+    assert source.for_node("n1").node.spec.labels["disk"] == "ssd"
 
     promoted = copy_of(world.store.snapshot().nodes["n3"])
     promoted.role, promoted.manager.address = types.NODE_ROLE_MANAGER, node(3, manager=True).manager.address
     assert source.update(await world.commit(Update(promoted)), 1.0)
-    assert [manager.node_id for manager in source.of("n2").managers] == ["n3"]
+    assert [manager.node_id for manager in source.for_node("n2").managers] == ["n3"]
 
     assert source.update(await world.commit(Remove(kinds.NODE, "n3")), 1.0)
-    assert not source.of("n2").managers
+    assert not source.for_node("n2").managers
 
     assert source.update(world.store.snapshot(), 2.0)
-    assert source.of("n2").heartbeat_period.ToSeconds() == 2
+    assert source.for_node("n2").heartbeat_period.ToSeconds() == 2
 
 
 async def test_agents_beat_more_slowly_if_the_managers_need_long_for_an_election() -> None:
@@ -40,6 +40,6 @@ async def test_every_session_gets_the_logins_for_registries() -> None:
     source = SettingsSource(await world.initialize(3), 1.0)
     login = types.Login(id="l1", spec=types.LoginSpec(name="registry.example", username="ann", password="sesame"))
     assert source.update(await world.commit(Create(login)), 1.0)
-    assert list(source.of("n1").logins) == [login.spec]
+    assert list(source.for_node("n1").logins) == [login.spec]
     assert source.update(await world.commit(Remove(kinds.LOGIN, "l1")), 1.0)
-    assert not source.of("n1").logins
+    assert not source.for_node("n1").logins

@@ -26,9 +26,9 @@ def states_of(queue: StatusQueue) -> dict[str, int]:
 
 def test_the_newest_state_of_each_task_is_kept() -> None:
     queue = StatusQueue()
-    queue.offer("s", 1, "n1", [update("t1", types.TASK_STATE_PREPARING), update("t2", types.TASK_STATE_READY)])
-    queue.offer("s", 2, "n1", [update("t1", types.TASK_STATE_RUNNING)])
-    queue.offer("s", 3, "n1", [update("t1", types.TASK_STATE_PREPARING)])  # late
+    queue.add_report("s", 1, "n1", [update("t1", types.TASK_STATE_PREPARING), update("t2", types.TASK_STATE_READY)])
+    queue.add_report("s", 2, "n1", [update("t1", types.TASK_STATE_RUNNING)])
+    queue.add_report("s", 3, "n1", [update("t1", types.TASK_STATE_PREPARING)])  # late
     batch = queue.take()
     assert batch.sequences == {"s": 3}
     assert batch.statuses["t1", "n1"].state == types.TASK_STATE_RUNNING
@@ -37,9 +37,9 @@ def test_the_newest_state_of_each_task_is_kept() -> None:
 
 def test_what_was_not_committed_waits_again_behind_what_is_newer() -> None:
     queue = StatusQueue()
-    queue.offer("s", 1, "n1", [update("t1", types.TASK_STATE_PREPARING), update("t2", types.TASK_STATE_READY)])
+    queue.add_report("s", 1, "n1", [update("t1", types.TASK_STATE_PREPARING), update("t2", types.TASK_STATE_READY)])
     batch = queue.take()
-    queue.offer("s", 2, "n1", [update("t1", types.TASK_STATE_RUNNING)])
+    queue.add_report("s", 2, "n1", [update("t1", types.TASK_STATE_RUNNING)])
     queue.requeue(batch)
     again = queue.take()
     assert again.sequences == {"s": 2}
@@ -53,8 +53,8 @@ async def test_a_report_on_the_task_of_another_node_does_not_displace_the_real_o
     world, queue = World(), StatusQueue()
     await world.initialize()
     snapshot = await world.commit(Create(task("t1", "n1", state=types.TASK_STATE_PREPARING)))
-    queue.offer("s1", 1, "n1", [update("t1", types.TASK_STATE_RUNNING)])
-    queue.offer("s2", 1, "n2", [update("t1", types.TASK_STATE_FAILED)])
+    queue.add_report("s1", 1, "n1", [update("t1", types.TASK_STATE_RUNNING)])
+    queue.add_report("s2", 1, "n2", [update("t1", types.TASK_STATE_FAILED)])
     running = types.TaskStatus(state=types.TASK_STATE_RUNNING)
     assert status_changes(snapshot, queue.take()) == [SetTaskStatus("t1", running)]
 
@@ -62,7 +62,7 @@ async def test_a_report_on_the_task_of_another_node_does_not_displace_the_real_o
 def test_a_large_queue_is_taken_in_parts_and_acknowledged_with_the_last() -> None:
     queue = StatusQueue()
     count = statuses.MAXIMUM_BATCH + 10
-    queue.offer("s", 7, "n1", [update(f"t{i}", types.TASK_STATE_RUNNING) for i in range(count)])
+    queue.add_report("s", 7, "n1", [update(f"t{i}", types.TASK_STATE_RUNNING) for i in range(count)])
     first, second = queue.take(), queue.take()
     assert (len(first.statuses), first.sequences) == (statuses.MAXIMUM_BATCH, {})
     assert (len(second.statuses), second.sequences) == (10, {"s": 7})
@@ -72,7 +72,7 @@ def test_long_statuses_travel_in_batches_that_fit_into_a_message() -> None:
     queue = StatusQueue()
     count = 1000
     long = "x" * (MAX_STATUS_BYTES - 100)
-    queue.offer("s", 1, "n1", [update(f"t{i}", types.TASK_STATE_RUNNING, long) for i in range(count)])
+    queue.add_report("s", 1, "n1", [update(f"t{i}", types.TASK_STATE_RUNNING, long) for i in range(count)])
     taken = 0
     while queue:
         batch = queue.take()
@@ -86,7 +86,7 @@ def test_texts_that_are_too_long_are_cut_and_what_is_still_too_large_is_refused(
     long = types.TaskStatus(state=types.TASK_STATE_FAILED, message="é" * 100_000, error="b" * 100_000)
     long.container.last_output = "c" * 100_000
     long.container.exit_code = 3
-    queue.offer("s", 1, "n1", [dispatcher.TaskStatusUpdate(task_id="t1", status=long)])
+    queue.add_report("s", 1, "n1", [dispatcher.TaskStatusUpdate(task_id="t1", status=long)])
     [kept] = queue.take().statuses.values()
     assert (
         kept.ByteSize() <= MAX_STATUS_BYTES and kept.state == types.TASK_STATE_FAILED and kept.container.exit_code == 3
@@ -96,7 +96,7 @@ def test_texts_that_are_too_long_are_cut_and_what_is_still_too_large_is_refused(
     assert len(long.message) == 100_000, "what was reported is not changed in place"
     long.container.container_id = "d" * 100_000
     with pytest.raises(InvalidArgument, match="larger than"):
-        queue.offer("s", 2, "n1", [dispatcher.TaskStatusUpdate(task_id="t1", status=long)])
+        queue.add_report("s", 2, "n1", [dispatcher.TaskStatusUpdate(task_id="t1", status=long)])
 
 
 def hello(boot_id: str = "b", **description: Any) -> dispatcher.SessionHello:
@@ -136,9 +136,9 @@ def test_what_honest_agents_say_is_taken() -> None:
 
 def test_a_full_queue_refuses() -> None:
     queue = StatusQueue(capacity=1)
-    queue.offer("s", 1, "n1", [update("t1", types.TASK_STATE_RUNNING)])
+    queue.add_report("s", 1, "n1", [update("t1", types.TASK_STATE_RUNNING)])
     with pytest.raises(ResourceExhausted):
-        queue.offer("s", 2, "n1", [update("t2", types.TASK_STATE_RUNNING)])
+        queue.add_report("s", 2, "n1", [update("t2", types.TASK_STATE_RUNNING)])
 
 
 async def test_only_updates_of_the_reporters_own_tasks_is_written() -> None:
@@ -153,7 +153,7 @@ async def test_only_updates_of_the_reporters_own_tasks_is_written() -> None:
         Create(task("orphan", "n1", state=types.TASK_STATE_ORPHANED)),
     )
     queue = StatusQueue()
-    queue.offer(
+    queue.add_report(
         "s",
         1,
         "n1",
@@ -182,7 +182,7 @@ async def test_an_agent_cannot_write_states_that_belong_to_managers(state: types
     await world.initialize()
     snapshot = await world.commit(Create(task("t1", "n1", state=types.TASK_STATE_PENDING)))
     queue = StatusQueue()
-    queue.offer("s", 1, "n1", [update("t1", state)])
+    queue.add_report("s", 1, "n1", [update("t1", state)])
     assert status_changes(snapshot, queue.take()) == []
 
 
@@ -191,5 +191,5 @@ async def test_a_new_message_in_the_same_state_is_written() -> None:
     await world.initialize()
     snapshot = await world.commit(Create(task("t1", "n1", state=types.TASK_STATE_PREPARING)))
     queue = StatusQueue()
-    queue.offer("s", 1, "n1", [update("t1", types.TASK_STATE_PREPARING, "pulling image")])
+    queue.add_report("s", 1, "n1", [update("t1", types.TASK_STATE_PREPARING, "pulling image")])
     assert len(status_changes(snapshot, queue.take())) == 1

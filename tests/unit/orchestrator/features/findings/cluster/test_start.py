@@ -20,15 +20,15 @@ async def test_status_does_not_know_until_each_node_has_reported_or_is_down() ->
     consensus = Mock(status=lambda: managers("m1", "m2", "m3").consensus)
     observer = Observer(Mock(snapshot=lambda: snapshot, history=EventHistory()), consensus, ManualClock(NOW))
     liveness = Liveness(1.0, 0.0)
-    liveness.expect(["m1", "m2"])
-    watching = asyncio.create_task(observer.watch_start(liveness.has_heard_all))
-    liveness.heard("m1", 60.0)
+    liveness.set_first_deadlines(["m1", "m2"])
+    watching = asyncio.create_task(observer.watch_start(liveness.has_heard_from_all_nodes))
+    liveness.record_heartbeat("m1", 60.0)
     await asyncio.sleep(60)
     found = await observer.findings()
     assert "warning  just-started" in kinds(found)
     assert kinds(visible_findings(snapshot, found, member_of("other"), NOW)) == ["warning  just-started"]
 
-    assert liveness.expire(60.0) == ["m2"]
+    assert liveness.take_expired_nodes(60.0) == ["m2"]
     await asyncio.sleep(FIRST_REPORTS - 1)
     assert observer.observed().has_just_started
     await watching

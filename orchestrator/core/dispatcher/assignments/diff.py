@@ -12,7 +12,7 @@ from orchestrator.core.dispatcher.assignments.wire import Fragments
 
 
 @dataclass
-class MirrorDiff:
+class AssignmentDiff:
     """How the assignments of all nodes changed between an earlier store index and `index`."""
 
     index: int
@@ -23,12 +23,12 @@ class MirrorDiff:
     readers: dict[SampleReader, Fragments] = field(default_factory=dict)  # what each session gets of large services
     sampled: bool = False  # a large service changed
     proxies: set[str] = field(default_factory=set)  # nodes whose routes or certificates change
-    programs_all: bool = False  # the mesh or the endpoint table of the ingress network changes
+    all_must_acknowledge: bool = False  # the mesh or the endpoint table of the ingress network changes
     replacing: set[str] = field(default_factory=set)  # nodes with an update of a task that replaces another
     joined: set[str] = field(default_factory=set)  # nodes that were added to a network
     begin_serving: dict[wire.Key, str] = field(default_factory=dict)  # known endpoints that now serve → service
 
-    def concerned(self) -> set[str] | None:
+    def affected_nodes(self) -> set[str] | None:
         """The nodes that receive changes. None means all nodes."""
         if self.all_nodes:
             return None
@@ -40,11 +40,11 @@ class MirrorDiff:
         Of a large service, a node may hold only a sample of endpoints, which only the manager with its session knows.
         If a change misses that sample, this manager acknowledges on behalf of the node.
         """
-        if self.programs_all:
+        if self.all_must_acknowledge:
             return None
         return self.joined.union(self.proxies, *self.network_nodes.values())
 
-    def of(self, node_id: str, reader: SampleReader | None = None) -> Fragments:
+    def changes_for_node(self, node_id: str, reader: SampleReader | None = None) -> Fragments:
         """The changes for `node_id`. Do not modify the result: sessions may share it."""
         parts = [self.all_nodes] if self.all_nodes else []
         parts += self._network_parts.get(node_id, ())
@@ -72,6 +72,6 @@ class MirrorDiff:
                 parts.setdefault(node_id, []).append(part)
         return parts
 
-    def may_wait(self, changes: Fragments) -> bool:
+    def may_be_delayed(self, changes: Fragments) -> bool:
         """Whether `changes` may be delayed: they only add serving endpoints of services that still have starting tasks."""
         return changes.keys() <= self.begin_serving.keys()

@@ -10,13 +10,13 @@ from typing import Any, Protocol
 from swarm.concurrency.cancellation import cancel_and_wait
 
 from orchestrator.core.consensus import Leadership
-from orchestrator.core.dispatcher.assignments.mirror_diff import MirrorDiff
+from orchestrator.core.dispatcher.assignments.diff import AssignmentDiff
 from orchestrator.core.dispatcher.sessions.session import AgentSession
 
 RETRY = 0.5  # seconds to wait after an uplink failed
 
 
-class Uplink(Protocol):
+class LeaderLink(Protocol):
     """Takes the reports of this manager's sessions to the leader, which may be this manager itself."""
 
     async def run(self) -> None:
@@ -27,24 +27,24 @@ class Uplink(Protocol):
 
     def session_ended(self, session: AgentSession) -> None: ...
 
-    def refused(self, node_id: str, version: str, feature_level: int) -> None:
+    def agent_refused(self, node_id: str, version: str, feature_level: int) -> None:
         """Reports that the node got no session, because its version is too old."""
 
-    def leaving(self, session: AgentSession) -> None:
+    def node_leaving(self, session: AgentSession) -> None:
         """The node announced in this session that it leaves the swarm."""
 
     def description_changed(self, session: AgentSession) -> None:
         """The node's description changed during the session."""
 
-    def alive(self, node_id: str) -> None: ...
+    def heartbeat_received(self, node_id: str) -> None: ...
 
     def lease_requested(self, session: AgentSession, request: int) -> None:
         """The node asks for the leases of its volumes and singletons."""
 
-    def programmed(self, node_id: str, index: int) -> None:
+    def changes_applied(self, node_id: str, index: int) -> None:
         """Reports that the node has applied every change up to `index`."""
 
-    def mirrors_changed(self, diff: MirrorDiff | None) -> None:
+    def assignments_changed(self, diff: AssignmentDiff | None) -> None:
         """Reports that the mirrors changed. `diff` is None if they were rebuilt."""
 
     def statuses_queued(self) -> None:
