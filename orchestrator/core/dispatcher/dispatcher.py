@@ -2,15 +2,16 @@
 
 `Dispatcher` connects three sides:
 
-* The store: each batch of events updates the mirrors and is sent to the sessions that it affects.
+* The store: each batch of events updates the nodes' assignments, and is sent to the sessions that it affects.
 * The agents: sessions start, report and end (`session_service`).
-* The leadership: an `LeaderLink` handles the sessions' reports. On the leader it decides and writes (`leader/`), on a
+* The Raft leader: a `LeaderLink` handles the sessions' reports. On the leader it decides and writes (`leader/`), on a
   follower it relays them to the leader (`relay/`).
 
-A node's *mirror* is the set of objects that its agent must hold. The *watermark* is the store index up to which all
-live nodes have applied the changes of endpoints.
+A node's *assignments* are the objects that its agent must hold. An *index* numbers the entries of the Raft log. The
+*watermark* is the index up to which all live nodes have applied the changes of endpoints. Of a *large service*, which has
+many tasks, an agent gets only a sample of endpoints unless it asks for all.
 
-When the leadership changes, the dispatcher replaces the uplink and announces all sessions to the new one. The agents do
+When the leader changes, the dispatcher replaces the leader link and announces all sessions to the new one. The agents do
 not notice. A manager that misses its leader for two heartbeat periods ends its sessions. Its agents then find another
 manager before the leader would declare them down.
 """
@@ -36,7 +37,7 @@ from orchestrator.core.dispatcher.liveness import BEAT_MARGIN, LEADER_BEAT, LEAD
 from orchestrator.core.dispatcher.sessions.leader_link import LeaderLink, run_until_leadership_changes
 from orchestrator.core.dispatcher.sessions.outbox import Outbox
 from orchestrator.core.dispatcher.sessions.send_queue import BATCH, SendQueue
-from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, AgentSession, wanted_large_services
+from orchestrator.core.dispatcher.sessions.session import NO_LEADER, NO_MANAGER, AgentSession, wanted_large_services
 from orchestrator.core.dispatcher.sessions.settings import SETTINGS_KINDS, SettingsSource, heartbeat_period_for
 from orchestrator.core.dispatcher.sessions.statuses import StatusQueue
 from orchestrator.core.store import Events, Snapshot, Store, Watch, kinds
@@ -53,8 +54,8 @@ class Dispatcher:
 
     Create it before the server starts, and keep its `loops` running for as long as the manager lives.
 
-    `make_leader_link(dispatcher, leadership, previous_leader)` creates the uplink for a leadership, or returns None if there
-    is no leader."""
+    `make_leader_link(dispatcher, leadership, previous_leader)` creates the link to the current leader, or returns
+    None if there is no leader."""
 
     def __init__(
         self, store: Store, *, node_id: str, leadership: Callable[[], Leadership], make_leader_link: MakeLeaderLink,
@@ -96,16 +97,16 @@ class Dispatcher:
 
     @property
     def snapshot(self) -> Snapshot:
-        """The state that the sessions receive."""
+        """The snapshot of the store from which the sessions' current assignments were computed."""
         return self.assignments.snapshot
 
     def store_snapshot(self) -> Snapshot:
-        """The newest state. The sessions may not have received it yet."""
+        """The newest snapshot of the store. The sessions may not have received its changes yet."""
         return self._store.snapshot()
 
     @property
     def log_position(self) -> tuple[int, int]:
-        """The (epoch, index) of the newest state."""
+        """The cluster's epoch and the index of the newest applied log entry. Agents compare these to detect a stale manager."""
         cluster = self.snapshot.cluster
         return (cluster.epoch if cluster is not None else 0, self._store.snapshot().index)
 
@@ -140,7 +141,7 @@ class Dispatcher:
 
     @property
     def has_leader(self) -> bool:
-        """Whether this manager heard a leader recently."""
+        """Whether this manager is the leader, or has recently received a heartbeat from it."""
         return self._leader_contact.was_heard_recently(self.clock.monotonic(), self.period)
 
     def was_removed(self, node_id: str) -> bool:
@@ -158,7 +159,7 @@ class Dispatcher:
         session_id = f"{int(self.clock.wall() * 1000):013x}-{self._ids()}"
         settings = self._settings.for_node(node_id)
         start = dispatcher.SessionStart(session_id=session_id, settings=settings, now=timestamp(self.clock.wall()))
-        outbox = Outbox(start, lambda: self._complete_mirror(session), self._enqueue)
+        outbox = Outbox(start, lambda: self._all_assignments_of(session), self._schedule_outbox)
         session: AgentSession = AgentSession(node_id, session_id, hello, outbox, settings=settings)
         session.index_to_acknowledge = self.assignments.index
         for other in [self._sessions[id_] for id_ in self._by_node.get(node_id, ())]:
@@ -189,7 +190,10 @@ class Dispatcher:
             self._leader_link.session_ended(session)
 
     def report_outdated_agent(self, node_id: str, description: types.NodeDescription) -> None:
-        """Tells the leader the version of an agent that is too old. If that gets lost, the agent's next attempt repeats it."""
+        """Tells the leader the version of an agent that is too old for a session.
+
+        If the report gets lost, the agent's next attempt repeats it.
+        """
         if self._leader_link is not None:
             self._leader_link.agent_refused(node_id, description.engine_version, description.feature_level)
 
@@ -230,13 +234,13 @@ class Dispatcher:
             self._leader_link.statuses_queued()
 
     def record_applied_index(self, session: AgentSession, index: int) -> None:
-        """Records that an agent has applied every change up to `index` to its tables."""
+        """Records that an agent has applied all changes of endpoints and routes up to `index`, and tells the leader."""
         session.acknowledged = max(session.acknowledged, index)
         if self._leader_link is not None:
             self._leader_link.changes_applied(session.node_id, session.applied_index(self.assignments.index))
 
     def send_wanted_endpoints(self, session: AgentSession, interest: dispatcher.Interest) -> None:
-        """Sends an agent all endpoints of the large services that it wants."""
+        """Sends an agent all endpoints of the large services for which it has asked, instead of only a sample."""
         index = self.catch_up_with_store()
         changes = self.assignments.samples.set_wanted_groups(session.reader, wanted_large_services(interest))
         if changes:
@@ -284,7 +288,7 @@ class Dispatcher:
         """
         for reporter, sequence in sequences.items():
             if session := self._sessions.get(reporter.removeprefix("session/")):
-                session.outbox.queue_status_ack(sequence, urgent=not self._throttled)
+                session.outbox.queue_status_ack(sequence, urgent=not self._is_throttled)
 
     def send_leases(self, session_id: str, leases: dispatcher.Leases) -> None:
         """Passes the leader's response to the agent that requested leases."""
@@ -299,7 +303,7 @@ class Dispatcher:
         self._watermark = index
         self._watermark_moved.beat()
         for session in self._sessions_of(self.assignments.stopping_nodes):
-            session.outbox.queue_watermark(index, urgent=not self._throttled)
+            session.outbox.queue_watermark(index, urgent=not self._is_throttled)
 
     async def wait_for_watermark(self, index: int) -> None:
         """Returns when all live nodes have applied every change up to `index`. The caller sets the deadline."""
@@ -318,22 +322,23 @@ class Dispatcher:
     # ---------------------------------------------------------------------------------------------------------- the loops
 
     def leadership_changed(self, _: Leadership | None = None) -> None:
-        """Wakes the loop that follows the leadership.
+        """Wakes the loop that keeps the link to the current leader.
 
-        Call this when the leadership changes, and when a leader's address may have changed."""
+        Call this when the leader changes, and when a leader's address may have changed.
+        """
         self._leadership_changed.set()
 
     def loops(self) -> dict[str, Loop]:
         """The background loops, for a supervisor."""
         return {
-            "assignments": self._follow_store,
+            "assignments": self._watch_store,
             "network acknowledgements": self._send_implicit_acks,
-            "send queue": self._send,
-            "node reports": self._follow_leadership,
-            "leader contact": self._watch_leader,
+            "send queue": self._release_outboxes,
+            "node reports": self._keep_leader_link,
+            "leader contact": self._end_sessions_without_leader,
         }
 
-    async def _follow_store(self) -> None:
+    async def _watch_store(self) -> None:
         snapshot, watch = self._store.watch()
         self._watch = watch
         try:
@@ -353,7 +358,7 @@ class Dispatcher:
                 session.index_to_acknowledge = self.assignments.index
                 session.outbox.resend_all_assignments()
         else:
-            self._distribute(diff)
+            self._queue_changes_for_sessions(diff)
             self._samples_changed |= diff.sampled
         if self._samples_changed and self.assignments.stopping_nodes:
             self._implicit_acks_due.set()
@@ -365,37 +370,42 @@ class Dispatcher:
             self._leader_link.assignments_changed(diff)
         self.pulse.beat()
 
-    def _distribute(self, diff: AssignmentDiff) -> None:
-        programming, epoch = diff.nodes_that_must_acknowledge(), self.log_position[0]
+    def _queue_changes_for_sessions(self, diff: AssignmentDiff) -> None:
+        """Queues each session's part of the changes. During a large deployment, changes that are not urgent are held back."""
+        must_acknowledge, epoch = diff.nodes_that_must_acknowledge(), self.log_position[0]
         updates = [
-            (session, changes, programming is None or session.node_id in programming or session.reader in diff.readers)
+            (
+                session,
+                changes,
+                must_acknowledge is None or session.node_id in must_acknowledge or session.reader in diff.readers,
+            )
             for session in self._sessions_of(diff.affected_nodes())
             if (changes := diff.changes_for_node(session.node_id, session.reader))
         ]
-        if sum(not programs for _, _, programs in updates) >= LARGE_DEPLOYMENT:
+        if sum(not needs_ack for _, _, needs_ack in updates) >= LARGE_DEPLOYMENT:
             self._queue.throttle(self.clock.monotonic())
-        throttled = self._throttled
-        for session, changes, programs in updates:
-            if programs:
+        throttled = self._is_throttled
+        for session, changes, needs_ack in updates:
+            if needs_ack:
                 session.index_to_acknowledge = diff.index
             # New endpoints must not queue behind the tasks of a large deployment.
-            bulk = (diff.may_be_delayed(changes) and not throttled) if programs else throttled
+            bulk = (diff.may_be_delayed(changes) and not throttled) if needs_ack else throttled
             urgent = not bulk or session.node_id in diff.replacing
-            session.outbox.queue_assignments(epoch, diff.index, changes, urgent=urgent, same_endpoints=not programs)
+            session.outbox.queue_assignments(epoch, diff.index, changes, urgent=urgent, same_endpoints=not needs_ack)
             if self._watermark and self.assignments.has_stopping_task(session.node_id):
                 session.outbox.queue_watermark(self._watermark, urgent=urgent)
 
     @property
-    def _throttled(self) -> bool:
+    def _is_throttled(self) -> bool:
         return self._queue.is_throttled(self.clock.monotonic())
 
-    def _enqueue(self, outbox: Outbox, urgent: bool) -> None:
+    def _schedule_outbox(self, outbox: Outbox, urgent: bool) -> None:
         ready_at = self._queue.ready_at()
         self._queue.put(outbox, self.clock.monotonic(), urgent=urgent)
         if self._queue.ready_at() < ready_at:
             self._enqueued.beat()
 
-    async def _send(self) -> None:
+    async def _release_outboxes(self) -> None:
         """Lets the sessions send their queued messages, at the pace that the send queue sets."""
         while True:
             delay = self._queue.ready_at() - self.clock.monotonic()
@@ -430,10 +440,11 @@ class Dispatcher:
                 if self.assignments.index > index and self.assignments.stopping_nodes:
                     self._implicit_acks_due.set()
 
-    def _complete_mirror(self, session: AgentSession) -> tuple[int, int, list[bytes]]:
+    def _all_assignments_of(self, session: AgentSession) -> tuple[int, int, list[bytes]]:
+        """The epoch, the index and the serialized objects for a message that replaces all of the agent's assignments."""
         index = self.catch_up_with_store()
         fragments = self.assignments.all_assignments_of(session.node_id, session.held, session.reader)
-        session.held = {}  # the digests describe the mirror before this set
+        session.held = {}  # the digests describe what the agent held before this message
         return self.log_position[0], index, fragments
 
     def _end_sessions_of_removed_nodes(self, node_ids: Iterable[str] | None) -> None:
@@ -459,7 +470,7 @@ class Dispatcher:
             return list(self._sessions.values())
         return [self._sessions[id_] for node_id in node_ids for id_ in self._by_node.get(node_id, ())]
 
-    async def _watch_leader(self) -> None:
+    async def _end_sessions_without_leader(self) -> None:
         """Ends the sessions if this manager hears no leader for too long.
 
         Raft pauses its own heartbeats in an idle swarm. So this loop asks Raft to check the leader as soon as a
@@ -471,15 +482,13 @@ class Dispatcher:
             if leadership.is_leader and leadership.ready:
                 self.record_leader_heartbeat()
             if not self._leader_contact.was_heard_ignoring_pauses(self.clock.monotonic(), self.period):
-                self.end_all_sessions(
-                    dispatcher.SESSION_END_REASON_NO_LEADER, "this manager knows no leader; try another one"
-                )
+                self.end_all_sessions(dispatcher.SESSION_END_REASON_NO_LEADER, NO_LEADER)
             timeout = LEADER_BEAT + BEAT_MARGIN if is_on_time else self.period / LEADERLESS_CHECKS
             if not (is_on_time := await self._leader_beat.within(timeout)):
                 self.check_leader()
 
-    async def _follow_leadership(self) -> None:
-        """Runs the leader_link, which takes the sessions' reports to the leader. Replaces it if the leadership changes."""
+    async def _keep_leader_link(self) -> None:
+        """Runs the link that takes the sessions' reports to the leader, and replaces it if the leader changes."""
         while True:
             self._leadership_changed.clear()
             leadership = self._leadership()

@@ -8,7 +8,7 @@ silent for `MISSED_PERIODS` periods is down. These rules extend that timeout:
 * If the connection to a manager breaks, the nodes behind it get the same grace period. They get it only once until they are
   heard again.
 * If the kernel of a silent node still accepts connections for its agent, the agent only gets too little CPU time.
-  Its tasks keep running, so the node gets SLOW_FACTOR times the usual time. That does not hold for an agent that was refused.
+  Its tasks keep running, so the node gets SLOW_FACTOR times the usual time. An agent that was refused a session does not.
 * If this process itself did not run for a while, that time is added to every deadline.
 * If many nodes are silent at once, the managers probably are the cause. Nodes whose agents are alive then get
   MASS_SILENCE_FACTOR times the usual time. The others get one more grace period, in which they may connect again.
@@ -45,7 +45,7 @@ BEAT_MARGIN = 0.1  # seconds by which such a heartbeat may be late, before Raft 
 FOLLOWER_BEAT = LEADER_BEAT + BEAT_MARGIN
 # Seconds in which an agent notices a silent manager (its next heartbeat is not delivered) and opens a session with another one.
 RECONNECT_GRACE = 5.0
-# If `expire` is called later than this many ticks, this process was not running and may have missed heartbeats.
+# If a check comes later than this many ticks, this process was not running and may have missed heartbeats.
 LATE_TICKS = 3.0
 
 
@@ -134,11 +134,11 @@ class Liveness:
             self._deadlines[node_id] = max(self._deadlines[node_id], now + self.timeout + RECONNECT_GRACE)
 
     def watched_nodes(self) -> list[str]:
-        """The nodes that `take_expired_nodes` watches."""
+        """The ids of the nodes that have a heartbeat deadline."""
         return list(self._deadlines)
 
     def has_heard_from_all_nodes(self) -> bool:
-        """Whether each node has been heard in this term, or is down."""
+        """Whether each node has sent a heartbeat to this leader, or has been declared down."""
         return self._deadlines.keys() <= self._via.keys()
 
     def forget_node(self, node_id: str) -> None:
@@ -179,7 +179,7 @@ class Liveness:
         return True
 
     def take_expired_nodes(self, now: float, slow: Collection[str] = (), gone: Collection[str] = ()) -> list[str]:
-        """The nodes that have been silent for too long. Each is returned once, until it is heard again.
+        """Returns the nodes that have been silent for too long, and stops watching them until their next heartbeat.
 
         `slow` are silent nodes whose agents are alive. `gone` are those whose hosts answer no probe.
         """
@@ -197,7 +197,7 @@ class Liveness:
             self._many_lost = now
         grace = RECONNECT_GRACE if now < self._many_lost + RECONNECT_GRACE else 0.0
 
-        def due(node_id: str) -> float:
+        def time_to_declare_down(node_id: str) -> float:
             if node_id in slow:
                 deadline = self._deadlines[node_id]
                 usual = max(deadline, self._many_slow) + (SLOW_FACTOR - 1) * self.timeout
@@ -206,11 +206,11 @@ class Liveness:
                 return min(self._deadlines[node_id], self._broken[node_id] + MINIMUM_PERIOD) + grace
             return self._deadlines[node_id] + grace
 
-        times = sorted(map(due, late))
+        times = sorted(map(time_to_declare_down, late))
         together = [at for at in times if at <= times[0] + MAX_SPREAD]
         if are_most_nodes_silent(len(together), nodes) and now < together[-1]:
             return []
-        down = [node_id for node_id in late if due(node_id) <= now]
+        down = [node_id for node_id in late if time_to_declare_down(node_id) <= now]
         for node_id in down:
             self.forget_node(node_id)
         return sorted(down)
@@ -222,7 +222,7 @@ LEADERLESS_CHECKS = 2  # checks in each period
 
 @dataclass
 class LeaderContact:
-    """When a follower last heard its leader, and whether that is too long ago."""
+    """Tracks when a manager last received the leader's heartbeat, and whether that is too long ago."""
 
     _heard: float = -math.inf
     _checked: float | None = None
@@ -235,7 +235,7 @@ class LeaderContact:
         return now - self._heard <= LEADER_BEAT + LEADERLESS_PERIODS * period
 
     def was_heard_ignoring_pauses(self, now: float, period: float) -> bool:
-        """Whether the leader was heard recently, as `was_heard_recently`, but ignoring time in which this process did not run.
+        """Whether the leader's last heartbeat is recent, if the time in which this process was paused is not counted.
 
         Call it after each heartbeat, and LEADERLESS_CHECKS times in each period while they are missing. If a call is
         late, the process was paused and heard nothing.

@@ -1,4 +1,4 @@
-"""Creates the manager's `Dispatcher` (called `hub`), its gRPC services and its uplinks."""
+"""Creates the manager's `Dispatcher` (called `hub`), its gRPC services, and its link to the current Raft leader."""
 
 import random
 from collections.abc import Callable
@@ -73,19 +73,23 @@ class DispatcherService:
 
     def register(self, server: RpcServer) -> None:
         self._sessions.add_to(server.server)
-        add_DispatcherRelayServicer_to_server(RelayServicer(self.hub, self._leader_side), server.server)
+        add_DispatcherRelayServicer_to_server(RelayServicer(self.hub, self._leader_side_if_leading), server.server)
 
     def knows_nodes(self) -> bool:
-        """On the leader, whether each node has connected or is down. On a follower, whether it hears its leader."""
+        """Whether the states of the nodes in the store can be trusted after a start or an election.
+
+        On the leader, each node must have connected or be down. A follower must have heard from its leader recently.
+        """
         if not self._consensus.leadership().is_leader:
             return self.hub.has_leader
         return self._leader is not None and self._leader.has_heard_from_all_nodes()
 
-    def _leader_side(self) -> LeaderSide | None:
+    def _leader_side_if_leading(self) -> LeaderSide | None:
         leadership = self._consensus.leadership()
         return self._leader if leadership.is_leader else None
 
     def _make_leader_link(self, hub: Dispatcher, leadership: Leadership, previous_leader: str) -> LeaderLink | None:
+        """Creates the object that takes the agents' reports to the leader. None while no leader is known or ready."""
         self._leader = None
         if leadership.is_leader:
             if not leadership.ready:
@@ -95,9 +99,9 @@ class DispatcherService:
         if not leadership.leader_id:
             return None
         leader_id = leadership.leader_id
-        return RelayClient(hub, lambda: self._channel_to(leader_id), rng=self._rng)
+        return RelayClient(hub, lambda: self._open_channel_to(leader_id), rng=self._rng)
 
-    def _channel_to(self, leader_id: str) -> grpc.aio.Channel:
+    def _open_channel_to(self, leader_id: str) -> grpc.aio.Channel:
         for status in self._consensus.status().members:
             if status.member.node_id == leader_id:
                 return open_channel(status.member.address, self._tls(), leader_id, SMALL_RESPONSES)

@@ -1,13 +1,13 @@
 """The gRPC service for the agents' sessions with this manager.
 
-An agent opens a stream and sends a hello. The manager admits it under these conditions:
+An agent opens a stream and sends a *hello*, its first message. The manager admits it under these conditions:
 
 * The certificate is that of a node of this cluster.
 * This manager has contact with a leader.
 * This manager's replica is at least as new as the state that the agent has seen.
 * The agent's version may run beside this one.
 
-The agent then gets its settings and its complete mirror, and after that only changes. The dispatcher passes the agent's
+The agent then gets its settings and all its assignments, and after that only changes. The dispatcher passes the agent's
 reports to the `LeaderLink`, so this module does not know whether this manager leads.
 
 A node may start only a limited number of sessions and send a limited number of messages. A node that exceeds its limit
@@ -33,7 +33,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.core.dispatcher.dispatcher import Dispatcher
 from orchestrator.core.dispatcher.sessions.reports import check_description, check_hello
-from orchestrator.core.dispatcher.sessions.session import NO_MANAGER, AgentSession
+from orchestrator.core.dispatcher.sessions.session import NO_LEADER, NO_MANAGER, AgentSession
 from orchestrator.core.identity.membership import check_move
 from orchestrator.core.store.threads import run_scan
 from orchestrator.core.volumes.refusals import why_not_leave
@@ -59,7 +59,7 @@ class NodeRates:
 
 
 @dataclass(frozen=True)
-class Refusal:
+class SessionRefusal:
     """Why this manager refuses a session."""
 
     reason: dispatcher.SessionEndReason.ValueType
@@ -91,11 +91,13 @@ class SessionServicer:
         self._hub = hub
         self._session_rate = RateLimit(*rates.sessions)
         self._message_rate = RateLimit(*rates.messages)
-        self._closed: Refusal | None = None
+        self._closed: SessionRefusal | None = None
 
     def shut_down(self) -> None:
         """Ends all sessions and refuses new ones, so that the agents move to other managers."""
-        self._closed = Refusal(dispatcher.SESSION_END_REASON_SHUTTING_DOWN, "this manager shuts down; try another one")
+        self._closed = SessionRefusal(
+            dispatcher.SESSION_END_REASON_SHUTTING_DOWN, "this manager is shutting down; try another manager"
+        )
         self._hub.end_all_sessions(self._closed.reason, self._closed.message)
 
     def add_to(self, server: grpc.aio.Server) -> None:
@@ -105,7 +107,7 @@ class SessionServicer:
             response_serializer=bytes,
         )
         users = grpc.unary_unary_rpc_method_handler(
-            self.volume_users,
+            self.list_volume_users,
             request_deserializer=dispatcher.VolumeUsersRequest.FromString,
             response_serializer=dispatcher.VolumeUsers.SerializeToString,
         )
@@ -117,17 +119,20 @@ class SessionServicer:
         handlers: dict[str, Any] = {"Session": handler, "ListVolumeUsers": users, "CheckLeave": leave}
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("swarm.v1.Dispatcher", handlers),))
 
-    async def volume_users(self, request: dispatcher.VolumeUsersRequest, context: Any) -> dispatcher.VolumeUsers:
+    async def list_volume_users(self, request: dispatcher.VolumeUsersRequest, context: Any) -> dispatcher.VolumeUsers:
         """The services that use these volumes, also stopped ones. Raises Unavailable if this replica may be outdated."""
         if not self._hub.has_leader:
-            raise Unavailable("this manager has no leader")
+            raise Unavailable("this manager has no contact with a leader, so its data may be outdated; try again later")
         users = partial(volume_users, node_id=current_peer().name, names=request.volumes)
         return await run_scan(self._hub.store_snapshot(), users)
 
     async def check_leave(self, request: dispatcher.CheckLeaveRequest, context: Any) -> dispatcher.CheckLeaveResponse:
-        """Whether the caller has data that exists nowhere else. Raises Unavailable if this replica may be outdated."""
+        """Says why the calling node must not leave the swarm, if it has data that exists nowhere else.
+
+        Raises Unavailable if this manager's replica may be outdated.
+        """
         if not self._hub.has_leader:
-            raise Unavailable("this manager has no leader")
+            raise Unavailable("this manager has no contact with a leader, so its data may be outdated; try again later")
         snapshot = self._hub.store_snapshot()
         if (node := snapshot.nodes.get(current_peer().name)) is None:
             return dispatcher.CheckLeaveResponse()
@@ -141,8 +146,8 @@ class SessionServicer:
         check_caller: Callable[[], None],
     ) -> None:
         node_id = current_peer().name
-        hello = await self._hello(requests)
-        refusal = self._closed or await self._refusal(node_id, hello) or self._closed
+        hello = await self._read_hello(requests)
+        refusal = self._closed or await self._reason_to_refuse(node_id, hello) or self._closed
         if refusal is not None:
             end = dispatcher.SessionEnd(reason=refusal.reason, message=refusal.message)
             await _write_all(context, [dispatcher.ManagerMessage(end=end).SerializeToString()])
@@ -152,10 +157,10 @@ class SessionServicer:
         check_move(self._hub.snapshot, node_id, hello.description.address, source)
         wait = self._session_rate.take(node_id, self._hub.clock.monotonic())
         if wait:
-            raise ResourceExhausted(f"node {node_id} began too many sessions; it may begin another in {wait:.0f} s")
+            raise ResourceExhausted(f"node {node_id} has connected too often; it may connect again in {wait:.0f} s")
         session = self._hub.begin_session(node_id, hello)
         del hello  # the session has a smaller one
-        reader = asyncio.create_task(self._read(session, source, requests, check_caller))
+        reader = asyncio.create_task(self._read_messages(session, source, requests, check_caller))
         try:
             while messages := await _next_messages(session):
                 check_caller()
@@ -167,40 +172,47 @@ class SessionServicer:
             await cancel_and_wait(reader)
 
     @staticmethod
-    async def _hello(requests: AsyncIterator[dispatcher.AgentMessage]) -> dispatcher.SessionHello:
+    async def _read_hello(requests: AsyncIterator[dispatcher.AgentMessage]) -> dispatcher.SessionHello:
         try:
             async with asyncio.timeout(HELLO_TIMEOUT):
                 first = await anext(requests)
         except (TimeoutError, StopAsyncIteration) as error:
-            raise InvalidArgument("the session began without a hello") from error
+            raise InvalidArgument(
+                f"the agent did not send its first message (hello) within {HELLO_TIMEOUT:g} s"
+            ) from error
         if first.WhichOneof("message") != "hello":
-            raise InvalidArgument("a session begins with a hello that names the agent's boot")
+            raise InvalidArgument("the first message of a session must be the agent's hello")
         check_hello(first.hello)
         return first.hello
 
-    async def _refusal(self, node_id: str, hello: dispatcher.SessionHello) -> Refusal | None:
+    async def _reason_to_refuse(self, node_id: str, hello: dispatcher.SessionHello) -> SessionRefusal | None:
         hub = self._hub
         if hub.dismissed:
-            return Refusal(dispatcher.SESSION_END_REASON_NO_LEADER, NO_MANAGER)
+            return SessionRefusal(dispatcher.SESSION_END_REASON_NO_LEADER, NO_MANAGER)
         if not await hub.pulse.wait_until(lambda: hub.has_leader, LEADER_TIMEOUT):
-            return Refusal(dispatcher.SESSION_END_REASON_NO_LEADER, "this manager knows no leader; try another one")
+            return SessionRefusal(dispatcher.SESSION_END_REASON_NO_LEADER, NO_LEADER)
         cluster = hub.snapshot.cluster
         if cluster is not None and hello.cluster_id and hello.cluster_id != cluster.id:
-            raise Unauthenticated(f"node {node_id} belongs to cluster {hello.cluster_id}, this is cluster {cluster.id}")
+            raise Unauthenticated(
+                f"node {node_id} belongs to the swarm {hello.cluster_id}, but this manager belongs to the swarm {cluster.id}"
+            )
         if hub.session_count >= MAXIMUM_SESSIONS:
-            raise ResourceExhausted(f"this manager holds {MAXIMUM_SESSIONS} sessions; try another one")
+            raise ResourceExhausted(
+                f"this manager already serves the maximum of {MAXIMUM_SESSIONS} agents; try another manager"
+            )
         seen = (hello.seen_epoch, hello.seen_index)
         if not await hub.pulse.wait_until(lambda: hub.log_position >= seen, CATCH_UP_TIMEOUT):
-            return Refusal(
+            return SessionRefusal(
                 dispatcher.SESSION_END_REASON_STALE,
-                f"this manager is at {hub.log_position}, the node has seen {seen}; try another one",
+                f"this manager's state is older than the node's (epoch and log index {hub.log_position}, not {seen}); "
+                "try another manager",
             )
         if await hub.pulse.wait_until(lambda: hub.snapshot.nodes.get(node_id) is not None, CATCH_UP_TIMEOUT):
             return None
         if hub.was_removed(node_id):
-            return Refusal(dispatcher.SESSION_END_REASON_REMOVED, f"node {node_id} was removed from the swarm")
-        return Refusal(
-            dispatcher.SESSION_END_REASON_STALE, f"this manager does not know node {node_id} yet; try another one"
+            return SessionRefusal(dispatcher.SESSION_END_REASON_REMOVED, f"node {node_id} was removed from the swarm")
+        return SessionRefusal(
+            dispatcher.SESSION_END_REASON_STALE, f"this manager does not know node {node_id} yet; try another manager"
         )
 
     def _check_version(self, node_id: str, hello: dispatcher.SessionHello) -> None:
@@ -210,7 +222,7 @@ class SessionServicer:
                 self._hub.report_outdated_agent(node_id, hello.description)
             raise agent_refusal(f"node {self._hub.snapshot.nodes.name_of(node_id)}")
 
-    async def _read(
+    async def _read_messages(
         self,
         session: AgentSession,
         source: str,
@@ -223,12 +235,12 @@ class SessionServicer:
             async for message in requests:
                 check_caller()
                 self._hub.record_heartbeat(session)
-                await self._throttle(session.node_id, 1 + message.ByteSize() / MESSAGE_BYTES)
-                await self._handle(session, source, message)
+                await self._wait_for_rate_limit(session.node_id, 1 + message.ByteSize() / MESSAGE_BYTES)
+                await self._handle_message(session, source, message)
         except ResourceExhausted as error:
             outbox.end_session(dispatcher.SESSION_END_REASON_OVERLOADED, str(error))
         except SwarmError as error:
-            log.warning("the session of node %s ends: %s", session.node_id, error)
+            log.warning("closing the session of node %s: %s", session.node_id, error)
             outbox.end_session(dispatcher.SESSION_END_REASON_UNSPECIFIED, str(error))
         except Exception:
             log.exception("cannot handle a message of node %s", session.node_id)
@@ -236,7 +248,7 @@ class SessionServicer:
         finally:
             outbox.end_session(dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent's stream ended")
 
-    async def _throttle(self, node_id: str, cost: float) -> None:
+    async def _wait_for_rate_limit(self, node_id: str, cost: float) -> None:
         """Waits while the node exceeds its message rate. Meanwhile gRPC stops reading from its stream."""
         while True:
             wait = self._message_rate.take(node_id, self._hub.clock.monotonic(), cost)
@@ -244,11 +256,11 @@ class SessionServicer:
                 return
             await asyncio.sleep(wait)
 
-    async def _handle(self, session: AgentSession, source: str, message: dispatcher.AgentMessage) -> None:
+    async def _handle_message(self, session: AgentSession, source: str, message: dispatcher.AgentMessage) -> None:
         """Handles one message of an agent. `source` is the IP address from which the node calls."""
         match message.WhichOneof("message"):
             case "statuses":
-                await self._report(session, message.statuses)
+                await self._queue_statuses(session, message.statuses)
             case "network_ack":
                 self._hub.record_applied_index(session, message.network_ack.index)
             case "heartbeat" if message.heartbeat.lease_request:
@@ -266,18 +278,22 @@ class SessionServicer:
                 check_move(self._hub.snapshot, session.node_id, message.description.address, source)
                 self._hub.description_changed(session, message.description)
             case "hello":
-                raise InvalidArgument("an agent says hello once in a session")
+                raise InvalidArgument(
+                    "the agent sent a second hello; it is only allowed as the first message of a session"
+                )
             case _:
-                pass  # a plain heartbeat, which `_read` has recorded, or a message of a newer version
+                pass  # a plain heartbeat, which `_read_messages` has recorded, or a message of a newer version
 
-    async def _report(self, session: AgentSession, batch: dispatcher.StatusBatch) -> None:
+    async def _queue_statuses(self, session: AgentSession, batch: dispatcher.StatusBatch) -> None:
         """Queues a batch of task statuses, in parts if it is large.
 
         Only the last part carries the sequence number. So the agent repeats the whole batch unless all parts are
         committed.
         """
         if len(batch.updates) > STATUS_BATCH_LIMIT:
-            raise InvalidArgument(f"a batch of statuses holds at most {STATUS_BATCH_LIMIT}")
+            raise InvalidArgument(
+                f"the agent sent {len(batch.updates)} task statuses in one message; the limit is {STATUS_BATCH_LIMIT}"
+            )
         while len(batch.updates) > STATUSES_PER_TURN:
             self._hub.queue_statuses(session, dispatcher.StatusBatch(updates=batch.updates[:STATUSES_PER_TURN]))
             del batch.updates[:STATUSES_PER_TURN]

@@ -1,4 +1,4 @@
-"""Questions about a snapshot that several parts of the manager ask: pods, routes, teams, names. Pure.
+"""Read-only questions about a snapshot of the store that several parts of the manager ask: pods, routes, teams, names.
 
-The store knows nothing of them. They import only the store and `swarm`.
+The functions are pure, and the store does not import them.
 """

@@ -1,4 +1,4 @@
-"""What the store knows about changed addresses of nodes."""
+"""Finds a node's report that its host has lost the IP address at which the other nodes know it."""
 
 from swarm.basics.names import ADDRESS_LOST
 from swarm.rules.task_causes import takes_calls

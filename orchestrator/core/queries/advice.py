@@ -21,7 +21,7 @@ def origin_of(snapshot: Snapshot, labels: Mapping[str, str]) -> Origin:
 
 
 def node_reference(snapshot: Snapshot, node: Node) -> str:
-    """How advice names the node: by its name if that means no other node, else by its id."""
+    """How a suggested command refers to the node: by its name if that is unambiguous, else by its id."""
     name = node_name(node)
     return node.id if name in snapshot.nodes else node_word(node, snapshot.nodes.named(name))
 
@@ -32,9 +32,10 @@ def node_references(snapshot: Snapshot, node_ids: Iterable[str]) -> str:
 
 
 def reported_advice(snapshot: Snapshot, node: Node, advice: str) -> str:
-    """The advice that a node has reported, as users may see it.
+    """The remedy that a node has reported with one of its problems, in the form in which users may see it.
 
-    Workers are not trusted, so their advice is shown as a quotation, unless it is one of the known standard texts."""
+    Workers are not trusted, so their text is shown as a quotation, unless it is one of the known standard texts.
+    """
     if node.role == NODE_ROLE_MANAGER or advice in ("", FREE_SPACE, SHORTEN):
         return advice
     return f"node {node_reference(snapshot, node)} advises: {quotation(advice)}"

@@ -1,7 +1,8 @@
 """Finds the named volumes that are caches because of the paths at which they are mounted. Pure.
 
-Tasks do not wait for a cache, so they spread and fail over. Only the managers know this rule, so nodes keep the files
-of a cache. `roles.is_cache_volume` has the whole rule: it adds that the volume of a database is never a cache.
+A *cache* is a volume whose files may be lost, so its tasks may start with an empty one on any node. Only the managers know
+this rule, so nodes keep the files of a cache. `roles.is_cache_volume` has the whole rule: it adds that the volume of a
+database is never a cache.
 """
 
 import re
@@ -23,29 +24,29 @@ def find_cache_user(snapshot: Snapshot, name: str) -> Service | None:
     writer nor a primary node."""
     if not snapshot.services.may_mount_as_cache(name):
         return None
-    found = list(_mounts_of(snapshot, name))
+    found = list(_mounts_of_volume(snapshot, name))
     if len({service.id for service, _ in found}) != 1:
         return None
-    if not all(_is_like_cache(snapshot, mount, name) for _, mount in found):
+    if not all(_mount_looks_like_cache(snapshot, mount, name) for _, mount in found):
         return None
     return found[0][0]
 
 
-def _mounts_of(snapshot: Snapshot, name: str) -> Iterator[tuple[Service, Mount]]:
+def _mounts_of_volume(snapshot: Snapshot, name: str) -> Iterator[tuple[Service, Mount]]:
     for service in snapshot.services.may_mount(name):
         if not service.spec.task.HasField("one_off"):
             mounts = volume_mounts(service.spec.task)
-            yield from ((service, each) for each in mounts if _may_be_named(service, each, name))
+            yield from ((service, each) for each in mounts if _may_mount_volume(service, each, name))
 
 
-def _may_be_named(service: Service, mount: Mount, name: str) -> bool:
-    """Whether `name` is the mount's source, as the spec writes it or in any slot."""
+def _may_mount_volume(service: Service, mount: Mount, name: str) -> bool:
+    """Whether the mount refers to the volume `name`, either as it is written or with the placeholders filled in."""
     slots = map(int, re.findall(r"\d{1,9}", name)) if is_for_slot(mount.source) else ()
     in_slots = (in_slot(mount.source, service.spec.name, slot) for slot in slots)
     return name in (mount.source, source_of(service.spec, mount), *in_slots)
 
 
-def _is_like_cache(snapshot: Snapshot, mount: Mount, name: str) -> bool:
+def _mount_looks_like_cache(snapshot: Snapshot, mount: Mount, name: str) -> bool:
     declared = list(filter(None, (snapshot.volumes.get(mount.declared.id), snapshot.volumes.by_name(name))))
     specs = (mount.volume.spec, *(each.spec for each in declared))
     is_plain = is_directory(*specs) and not is_single_writer(*specs) and not any(map(has_primary, declared))

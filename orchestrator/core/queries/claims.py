@@ -52,14 +52,14 @@ def claim_of_exited(snapshot: Snapshot, exited: Task) -> Claim | None:
     if (revision := snapshot.revisions.get(exited.revision_id)) is None:
         return None
     sidecars = listed_sidecars(snapshot, exited).values()
-    stopped = [each for each in sidecars if not _still_runs(snapshot, each.service_id, exited)]
+    stopped = [each for each in sidecars if not _sidecar_still_runs(snapshot, each.service_id, exited)]
     resources = merged_pod_revision(revision, stopped).spec.task.reservations
     if not (resources.ByteSize() or exited.host_ports) or has_low_priority(snapshot, exited.service_name):
         return None
     return Claim(exited, resources, list(port_keys(exited.host_ports)), len(stopped) == len(sidecars))
 
 
-def _still_runs(snapshot: Snapshot, sidecar_id: str, partner: Task) -> bool:
+def _sidecar_still_runs(snapshot: Snapshot, sidecar_id: str, partner: Task) -> bool:
     slot = snapshot.tasks.in_slot(sidecar_id, slot_key(partner))
     return any(task.partner_id == partner.id and holds_node_resources(task) for task in slot)
 
@@ -109,27 +109,27 @@ def _gets_successor(snapshot: Snapshot, exited: Task) -> bool:
 def claims_for_rollback(snapshot: Snapshot, service: Service) -> Iterator[Claim]:
     """The resources and ports that a rollback of the service would need, and that its update has freed.
 
-    It yields at most one claim for each slot."""
+    Each slot has at most one of these claims."""
     is_rollback = service.update_status.state in (UPDATE_STATE_ROLLBACK_STARTED, UPDATE_STATE_ROLLBACK_COMPLETED)
-    served = service.revision_id if is_rollback else service.previous_revision_id
+    rollback_target = service.revision_id if is_rollback else service.previous_revision_id
 
-    def is_change(old: Task, new: Task) -> bool:
+    def was_replaced_by_update(old: Task, new: Task) -> bool:
         if old.revision_id == new.revision_id:  # other ports make no revision
-            return old.revision_id in (served, service.revision_id) and old.host_ports != new.host_ports
-        return old.revision_id == served
+            return old.revision_id in (rollback_target, service.revision_id) and old.host_ports != new.host_ports
+        return old.revision_id == rollback_target
 
     if not any(concerns_room(name) for edit in service.edits for name in edit.settings):
         return
     for _, slot in snapshot.tasks.slots(service.id):
         placed = list(filter(_was_placed, slot))
-        replaced = [old for old, new in pairwise(placed) if is_change(old, new)]
+        replaced = [old for old, new in pairwise(placed) if was_replaced_by_update(old, new)]
         claim = claim_of_exited(snapshot, replaced[-1]) if replaced and not holds_node_resources(replaced[-1]) else None
         if claim and (rest := _surplus_of_claim(snapshot, placed[-1], claim)):
             yield rest if placed[-1].node_id == claim.task.node_id else claim
 
 
 def _surplus_of_claim(snapshot: Snapshot, successor: Task, claim: Claim) -> Claim | None:
-    """The part of a claim that exceeds the needs of the successor. None if there is none."""
+    """The resources and ports that a slot has kept, but that its new task does not need. None if it needs them all."""
     pod = pod_revision_of(snapshot, successor)
     old, new = claim.resources, pod.spec.task.reservations if pod else Resources()
     rest = Resources(
@@ -146,5 +146,5 @@ def _surplus_of_claim(snapshot: Snapshot, successor: Task, claim: Claim) -> Clai
 
 
 def claim_order(claim: Claim) -> tuple[int, str]:
-    """The sort key for claims that compete for the same resources. The newest task comes first: it held them last."""
+    """Sorts exited tasks whose slots want to keep the same resources. The newest comes first: it held them last."""
     return -claim.task.meta.created_index, claim.task.id

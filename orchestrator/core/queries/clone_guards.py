@@ -1,4 +1,7 @@
-"""Gives the routes of a clone the guards (`basic-auth`, `allow`, `login`) of its original stack, "production". Pure.
+"""Gives the routes of a clone the guards of its original stack. Pure.
+
+A *clone* is an isolated stack that began with the data of another one, which this module calls *production*. A *guard* is
+an option of a route that keeps visitors out: `basic-auth`, `allow` or `login`.
 
 Only the proxies get these routes, and the clone's specs stay as they were written. So no command can forget a guard,
 and a guard that production adds later applies at once.
@@ -23,7 +26,7 @@ from orchestrator.core.queries.clones import clone_owning
 from orchestrator.core.store import kinds
 from orchestrator.core.store.snapshot import Snapshot
 
-type Models = Mapping[str, Sequence[Route]]  # routes of production, by the path that the tasks get
+type RoutesByTaskPath = Mapping[str, Sequence[Route]]  # routes of production, by the path that the tasks get
 
 
 def spec_with_served_routes(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
@@ -40,24 +43,24 @@ def _guarded_routes(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route: 
         yield route
         return
     originals = _original_routes(snapshot, clone, spec, route)
-    models, stripped = _model_routes(snapshot, clone, originals), _stripped_prefix(route)
+    by_path, stripped = _production_routes_by_path(snapshot, clone, originals), _stripped_prefix(route)
     own = RouteTable(each for one in snapshot.services.with_domain(route.domain) for each in one.spec.routes)
     # A service without a public route in production has no public path at all.
     unrouted = originals[0] if originals and all(map(guards_of, originals)) else Route()
     domains = sum(each.path == route.path and not (each.redirect or guards_of(each)) for each in spec.routes)
     served = RouteTable(())
-    for path in sorted({route.path, *(stripped + each for each in models)}):
+    for path in sorted({route.path, *(stripped + each for each in by_path)}):
         prefix = Prefix(route.domain, path)
         if own.serving(prefix) != route:
             continue
-        model = _model_route_for(models, path.removeprefix(stripped), path, domains) or unrouted
-        made = with_guards_of(route, model)
+        production_route = _production_route_for(by_path, path.removeprefix(stripped), path, domains) or unrouted
+        made = with_guards_of(route, production_route)
         made.path, made.label, made.label_text = path, "", ""
-        if users := snapshot.table(kinds.SECRET).by_name(model.basic_auth.name):
+        if users := snapshot.table(kinds.SECRET).by_name(production_route.basic_auth.name):
             made.basic_auth.id = users.id  # the newest, also if production's route is gone
         strips_more = stripped and path != route.path
-        if is_closed(model) or strips_more or (model.basic_auth.name and not users):
-            made = closed_route(prefix, model)
+        if is_closed(production_route) or strips_more or (production_route.basic_auth.name and not users):
+            made = closed_route(prefix, production_route)
         if (wider := served.serving(prefix)) is None or guards_of(wider) != guards_of(made):
             served.add(made)
             yield made
@@ -80,28 +83,31 @@ def _original_routes(snapshot: Snapshot, clone: Stack, spec: ServiceSpec, route:
     return [one for _, one in of_port or of_service or routes]
 
 
-def _model_routes(snapshot: Snapshot, clone: Stack, originals: Sequence[Route]) -> Models:
-    """The routes whose guards a clone takes: the `originals`, and the guarded routes of any service on their domains."""
-    models = defaultdict[str, list[Route]](list)
+def _production_routes_by_path(snapshot: Snapshot, clone: Stack, originals: Sequence[Route]) -> RoutesByTaskPath:
+    """The routes of production whose guards a clone takes, by the path that the tasks receive.
+
+    These are the `originals`, and the guarded routes of any service on their domains.
+    """
+    by_path = defaultdict[str, list[Route]](list)
     for original in originals:
         routes = [route for each in snapshot.services.with_domain(original.domain) for route in each.spec.routes]
         now = RouteTable(routes).serving(prefix_of(original)) or original  # another one, if the original is gone
         stripped = _stripped_prefix(original)
-        models[original.path.removeprefix(stripped)].append(now if guards_of(now) else original)
+        by_path[original.path.removeprefix(stripped)].append(now if guards_of(now) else original)
         for route in (*routes, *(route for spec in clone.copy.unrouted for route in spec.routes)):
             if route.domain == original.domain and guards_of(route) and f"{route.path}/".startswith(f"{stripped}/"):
-                models[route.path.removeprefix(stripped)].append(route)
-    return models
+                by_path[route.path.removeprefix(stripped)].append(route)
+    return by_path
 
 
-def _model_route_for(models: Models, task_path: str, path: str, domains: int) -> Route | None:
+def _production_route_for(by_path: RoutesByTaskPath, task_path: str, path: str, domains: int) -> Route | None:
     """The production route whose guards the clone copies for a path. None if production has no route for the path.
 
     `domains` is the number of domains on which the clone serves the path without a guard. If production has fewer
     public routes than that, one of these domains may stand for a guarded one. A guarded route is then preferred."""
-    while task_path and task_path not in models:
+    while task_path and task_path not in by_path:
         task_path = task_path.rpartition("/")[0]
-    found = models.get(task_path, ())
+    found = by_path.get(task_path, ())
     found = [each for each in found if each.path == path] or found
     public, guarded = [each for each in found if not guards_of(each)], sorted(filter(guards_of, found), key=is_closed)
     return next(iter(public if len(public) >= domains else guarded or public), None)

@@ -1,4 +1,7 @@
-"""Finds the clone of a stack that a name belongs to, says where its tasks may connect, and whether its disks run short."""
+"""Finds the clone that a name belongs to, says where its tasks may connect, and whether its disks run short.
+
+A *clone* is an isolated stack that began with the data of another one, its *original*. The store calls it `copy`.
+"""
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.names import DISK_FILLING, DISK_FULL, STACK_LABEL
@@ -17,20 +20,23 @@ def stack_named(snapshot: Snapshot, name: str) -> Stack:
 
 
 def clone_owning(snapshot: Snapshot, name: str) -> Stack | None:
-    """The clone that owns this name, if there is one.
+    """The cloned stack to which the service, volume or other object of this name belongs. None if it is in no clone.
 
-    A clone owns all names that begin with `STACK_`. So no change of a label takes a service out of it."""
+    A clone owns all names that begin with `STACK_`. So no change of a label takes a service out of it.
+    """
     starts = (name[:end] for end, character in enumerate(name) if character == "_")
     found = (snapshot.table(kinds.STACK).by_name(start) for start in starts)
     return next((stack for stack in found if stack is not None and stack.HasField("copy")), None)
 
 
 def original_domains(snapshot: Snapshot, clone: Stack) -> set[str]:
+    """The domains of the stack from which this clone was made."""
     specs = (each.spec for each in snapshot.services.routed() if each.spec.labels.get(STACK_LABEL) == clone.copy.source)
     return {route.domain for spec in specs for route in spec.routes}
 
 
 def is_filled(clone: StackCopy) -> bool:
+    """Whether all volumes of the clone have received the original's data."""
     return all(volume.is_filled for volume in clone.volumes)
 
 
@@ -40,14 +46,14 @@ def node_short_of_disk(snapshot: Snapshot, stack: Stack) -> Node | None:
         return None
     used = {volume.node_id for volume in stack.copy.volumes}
     for node in snapshot.nodes:
-        if _lacks_disk(node, stack):
+        if _is_short_of_disk(node, stack):
             running = (task.service_name for task in snapshot.tasks.on_node(node.id) if not is_ended(task))
             if node.id in used or any(each.startswith(f"{stack.spec.name}_") for each in running):
                 return node
     return None
 
 
-def _lacks_disk(node: Node, stack: Stack) -> bool:
+def _is_short_of_disk(node: Node, stack: Stack) -> bool:
     """Whether the node's disk is full, or began to run short after the clone `stack` was created."""
     made_at = seconds_of(stack.meta.created_at)
     return node.status.state == NODE_STATE_READY and any(
@@ -57,6 +63,7 @@ def _lacks_disk(node: Node, stack: Stack) -> bool:
 
 
 def closed_egress() -> Egress:
+    """The egress rules that block all outgoing connections, also those to the swarm's published ports."""
     return Egress(denied=["0.0.0.0/0"], closes_published=True)
 
 

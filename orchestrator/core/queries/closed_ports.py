@@ -1,4 +1,4 @@
-"""Says whether a task that started with a closed port still has a route that leads to a closed port. Pure.
+"""Says whether a route still leads to a *closed port*: one on which the task did not listen when it started. Pure.
 
 A change of a route replaces no task, so the task's status may name a port to which no route leads any more.
 """
@@ -9,21 +9,22 @@ from swarm.v1.types_pb2 import TASK_CAUSE_ROUTE_CLOSED, Service, Task
 
 
 def has_closed_port(service: Service, task: Task) -> bool:
-    return started_with_closed_port(task.status) and not _is_corrected(service, task)
+    """Whether the task started without listening on the port of a route, and the routes have not been corrected since."""
+    return started_with_closed_port(task.status) and not _listens_on_all_route_ports(service, task)
 
 
 def show_route_problem(service: Service | None, shown: Task) -> None:
     """Appends the task's `route_problem` to its status message, or clears it if all routes now lead to open ports.
 
     `shown` must be a copy of the task."""
-    if service is not None and _is_corrected(service, shown):
+    if service is not None and _listens_on_all_route_ports(service, shown):
         shown.status.ClearField("cause")
         shown.status.ClearField("route_problem")
     elif shown.status.route_problem:
         shown.status.message += STARTED_ALTHOUGH + shown.status.route_problem
 
 
-def _is_corrected(service: Service, task: Task) -> bool:
+def _listens_on_all_route_ports(service: Service, task: Task) -> bool:
     """Whether the task has opened the ports of all routes that the service has now."""
     status = task.status
     return status.cause == TASK_CAUSE_ROUTE_CLOSED and all(

@@ -1,4 +1,7 @@
-"""Which nodes may hold the floating addresses, and what they need to know for their election. Pure."""
+"""Says which nodes may hold the floating addresses, and what they need to know to elect one among them. Pure.
+
+A *floating address* is an IP address that moves to a healthy proxy node.
+"""
 
 from ipaddress import IPv4Address, ip_network
 
@@ -21,9 +24,10 @@ def why_not_candidate(node: Node) -> str:
 
 
 def election_of(snapshot: Snapshot) -> Election | None:
-    """Which nodes compete for which floating addresses.
+    """The settings with which the proxy nodes elect the one that holds the floating addresses.
 
-    None if there are no such addresses, and on standby, when the original swarm may still hold them."""
+    None if there are no floating addresses. Also None while a restored swarm is on standby, because the original swarm
+    may still hold them."""
     cluster = snapshot.cluster
     if cluster is None or not cluster.spec.proxy.addresses or is_on_standby(cluster):
         return None

@@ -1,4 +1,7 @@
-"""Says how long moves and clones wait for a node without heartbeats, whose network may be down only briefly. Pure."""
+"""Says how long to wait for a node whose heartbeats have stopped, because its network may be down only briefly. Pure.
+
+Moves of volumes and clones of stacks wait this long before they give up.
+"""
 
 from swarm.basics.clock import seconds_of
 from swarm.rpc.keepalive import GAP_TIMEOUT

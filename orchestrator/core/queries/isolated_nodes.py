@@ -1,8 +1,8 @@
 """Keeps tasks from reaching the outside while an operator tests the restore of a swarm. Pure.
 
-The new nodes of such an isolated swarm (`swarm.rules.restores`) block their tasks' outgoing connections, as for a
-clone. A task that could bypass this block does not start. A worker of the original swarm connects only if the operator
-tells it to, so its tasks are not limited.
+A swarm that was restored at a new address is *isolated* (`swarm.rules.restores`): its new nodes block their tasks'
+outgoing connections. A task that could bypass this block does not start. A worker of the original swarm connects only if
+the operator tells it to, so its tasks are not limited.
 """
 
 from collections.abc import Iterator
@@ -18,8 +18,8 @@ from orchestrator.core.queries.standby import ON_STANDBY
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.decisions import Waiting
 
-# The rules know a task by its address. With these, it can take another one, or change the host.
-_OPENING_CAPABILITIES = {"CAP_ALL", "CAP_NET_ADMIN", "CAP_SYS_ADMIN", "CAP_SYS_MODULE"}
+# The firewall knows a task by its address. With these capabilities, it can take another address, or change the host.
+_BYPASSING_CAPABILITIES = {"CAP_ALL", "CAP_NET_ADMIN", "CAP_SYS_ADMIN", "CAP_SYS_MODULE"}
 
 
 def is_isolated_node(snapshot: Snapshot, node_id: str) -> bool:
@@ -41,7 +41,7 @@ def is_from_original(snapshot: Snapshot, meta: Meta) -> bool:
 def nodes_refusing_task(snapshot: Snapshot, spec: TaskSpec) -> dict[str, Waiting]:
     """The isolated nodes that must not start a task with this spec, because it could bypass their isolation.
 
-    It maps each node's id to the reason for the task's status."""
+    The result maps each node's id to the reason that the task's status shows."""
     way = next(_isolation_bypasses(snapshot, spec), "") if is_isolated(snapshot.cluster) else ""
     if not way:
         return {}
@@ -68,7 +68,7 @@ def _access_to_host(container: ContainerSpec) -> Iterator[str]:
     if container.host_pid:
         yield "the host's processes"
     for name in container.capabilities_add:
-        if capability_name(name) in _OPENING_CAPABILITIES:
+        if capability_name(name) in _BYPASSING_CAPABILITIES:
             yield f"the capability {name}"
     for mount in container.mounts:
         if mount.type == MOUNT_TYPE_BIND and mount.source.endswith(".sock"):

@@ -20,7 +20,7 @@ from orchestrator.core.store.states import is_live
 from orchestrator.core.store.tables import Table
 
 MAX_LISTED = 5  # objects that the error about an ambiguous reference lists
-DETECTION = 300.0  # seconds; a host may have joined again before its old node counts as down
+REJOIN_MARGIN = 300.0  # seconds; a host may have joined again before its old node is marked as down
 # The command that lists a kind, if it is not `KIND ls`.
 _LISTED_BY = {
     "task": "service ps SERVICE",
@@ -28,13 +28,13 @@ _LISTED_BY = {
     "trust-rule": "trust ls",
     "volume-pattern": "volume ls",
 }
-_OF_STACKS = ("service", "secret", "config")
+_KINDS_IN_STACKS = ("service", "secret", "config")
 
 
 def find[ObjectT: StoreObject](snapshot: Snapshot, kind: Kind[ObjectT], reference: str) -> ObjectT:
     """The object of this kind that `reference` means. Raises NotFound, InvalidArgument (ambiguous)."""
     table = snapshot.table(kind)
-    return _find(kind.name, reference, table, table.named(reference))
+    return _find_unique(kind.name, reference, table, table.named(reference))
 
 
 def find_node(snapshot: Snapshot, reference: str, *, to_remove: bool = False) -> types_pb2.Node:
@@ -44,19 +44,19 @@ def find_node(snapshot: Snapshot, reference: str, *, to_remove: bool = False) ->
     node, or the old one if `to_remove` is set.
 
     A host chooses its own name, so it must not be able to pose as another node. So a name stays ambiguous if the other
-    node went down more than DETECTION seconds after this one joined. And a short id wins over a name."""
+    node went down more than REJOIN_MARGIN seconds after this one joined. And a short id wins over a name."""
     named = snapshot.nodes.named(reference)
     if named and len(reference) >= SHORT_ID_LENGTH and snapshot.nodes.with_prefix(reference):
         named = ()
     down = [node for node in named if node.status.state == types_pb2.NODE_STATE_DOWN]
     fitting = down if to_remove else [node for node in named if node not in down]
-    if len(fitting) == 1 and (to_remove or all(_joined_after_down(fitting[0], old) for old in down)):
+    if len(fitting) == 1 and (to_remove or all(_joined_after_old_went_down(fitting[0], old) for old in down)):
         named = tuple(fitting)
-    return _find("node", reference, snapshot.nodes, named)
+    return _find_unique("node", reference, snapshot.nodes, named)
 
 
-def _joined_after_down(new: types_pb2.Node, old: types_pb2.Node) -> bool:
-    return seconds_of(new.meta.created_at) + DETECTION >= seconds_of(old.status.since)
+def _joined_after_old_went_down(new: types_pb2.Node, old: types_pb2.Node) -> bool:
+    return seconds_of(new.meta.created_at) + REJOIN_MARGIN >= seconds_of(old.status.since)
 
 
 def find_service(snapshot: Snapshot, reference: str) -> types_pb2.Service:
@@ -69,7 +69,7 @@ def find_network(snapshot: Snapshot, reference: str) -> types_pb2.Network:
 
 def find_task(snapshot: Snapshot, reference: str) -> types_pb2.Task:
     """Finds a task by id or name. `web.1` means the current task of this slot. Raises what `find` raises."""
-    return _find("task", reference, snapshot.tasks, _tasks_named(snapshot, reference))
+    return _find_unique("task", reference, snapshot.tasks, _tasks_named(snapshot, reference))
 
 
 def find_service_or_task(snapshot: Snapshot, reference: str) -> types_pb2.Service | types_pb2.Task:
@@ -99,9 +99,11 @@ def _tasks_named(snapshot: Snapshot, reference: str) -> Sequence[types_pb2.Task]
     return (current_task(tasks),) if tasks else ()
 
 
-def _find[ObjectT: StoreObject](kind: str, reference: str, table: Table[ObjectT], named: Sequence[ObjectT]) -> ObjectT:
+def _find_unique[ObjectT: StoreObject](
+    kind: str, reference: str, table: Table[ObjectT], named: Sequence[ObjectT]
+) -> ObjectT:
     if not reference:
-        raise InvalidArgument(f"the name or id of a {kind} is needed")
+        raise InvalidArgument(f"no {kind} was named; give its name or id")
     exact = table.get(reference)
     if exact is not None:
         return exact
@@ -111,7 +113,7 @@ def _find[ObjectT: StoreObject](kind: str, reference: str, table: Table[ObjectT]
     if not found:
         listed_by = _LISTED_BY.get(kind, f"{kind} ls")
         advice = (
-            _suggest_full_name(table if kind in _OF_STACKS else (), reference)
+            _suggest_full_name(table if kind in _KINDS_IN_STACKS else (), reference)
             or f"`swarmctl {listed_by}` lists what is there"
         )
         raise NotFound(f'{kind} "{reference}" was not found; {advice}')

@@ -1,4 +1,7 @@
-"""Decides whether a node can use an encrypted network: it needs a key of the mesh's current generation."""
+"""Decides whether a node can use an encrypted network, which runs over the *mesh* of WireGuard tunnels.
+
+The mesh's keys are replaced from time to time. A node needs a key of the current *generation*.
+"""
 
 from typing import NamedTuple
 
@@ -10,7 +13,7 @@ from orchestrator.core.store.snapshot import Snapshot
 
 
 class KeyNeed(NamedTuple):
-    """The key that a node needs, and the name of a network that needs it."""
+    """The generation of WireGuard key that a node must have, and the name of the encrypted network that requires it."""
 
     generation: int
     network: str
@@ -20,14 +23,14 @@ class KeyNeed(NamedTuple):
 
 
 def key_for_network(snapshot: Snapshot, network: Network | None) -> KeyNeed | None:
-    """The key of the mesh that a node needs for this network. None if the network is not encrypted."""
+    """The WireGuard key that a node needs for this network. None if the network is not encrypted."""
     if network is None or not network.encrypted or snapshot.cluster is None:
         return None
     return KeyNeed(sending_generation(snapshot.cluster.mesh.step), network.spec.name)
 
 
 def key_for_tasks(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> KeyNeed | None:
-    """The key of the mesh that a node needs for the service's tasks with this spec.
+    """The WireGuard key that a node needs for the service's tasks with this spec.
 
     None if they join no encrypted network."""
     networks = [snapshot.networks.get(network_id) for network_id, _ in networks_of(snapshot, spec)]
@@ -38,6 +41,6 @@ def key_for_tasks(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> KeyNee
 
 
 def cannot_encrypt(node: Node) -> bool:
-    """Whether the node has no key, and will not get one by itself."""
+    """Whether the node has no WireGuard key, and reports an error that keeps it from getting one."""
     status = node.description.mesh
     return not status.peer.keys and bool(status.error)

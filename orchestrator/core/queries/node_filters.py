@@ -84,7 +84,7 @@ class Refusals:
 
 @dataclass(frozen=True)
 class Demand:
-    """The requirements of all tasks of one revision."""
+    """What the tasks of one revision of a service require of a node."""
 
     constraints: Sequence[Constraint]
     resources: Resources
@@ -98,13 +98,13 @@ class Demand:
 
     @property
     def static_needs(self) -> Hashable:
-        """A key of all the fields that `static_refusal` reads. Demands with equal keys pass it on the same nodes."""
+        """A cache key of the requirements that `static_refusal` checks. Demands with equal keys accept the same nodes."""
         platforms = tuple(each.SerializeToString() for each in self.platforms)
         generation = self.key and self.key.generation
         return tuple(self.constraints), platforms, self.version.level, generation, tuple(self.plugins)
 
     def static_refusal(self, node: Node, refusals: Refusals, *, has_data: bool = False) -> Reason | None:
-        """Why the node cannot run the tasks, or None. It checks only what does not change while tasks are placed.
+        """Why the node cannot run the tasks, or None. Only facts that placing tasks does not change are checked.
 
         `has_data` says that the task's data is on this node. A full disk is then accepted, because it is better for the
         task than an empty volume elsewhere."""
@@ -122,9 +122,13 @@ class Demand:
             refusals.platforms.add(show_platform(node.description))
             return Reason.PLATFORM
         is_old = self.version.level > node.description.feature_level
-        return Reason.VERSION if is_old else self._lacks_key(node, refusals) or self._lacks_plugin(node, refusals)
+        return (
+            Reason.VERSION
+            if is_old
+            else self._check_encryption_key(node, refusals) or self._check_volume_plugins(node, refusals)
+        )
 
-    def _lacks_plugin(self, node: Node, refusals: Refusals) -> Reason | None:
+    def _check_volume_plugins(self, node: Node, refusals: Refusals) -> Reason | None:
         for name in self.plugins:
             driver = driver_on(node, name)
             if not driver.ready:
@@ -134,7 +138,7 @@ class Demand:
                 return Reason.PLUGIN
         return None
 
-    def _lacks_key(self, node: Node, refusals: Refusals) -> Reason | None:
+    def _check_encryption_key(self, node: Node, refusals: Refusals) -> Reason | None:
         if self.key is None or self.key.is_met_by(node):
             return None
         if error := node.description.mesh.error:
@@ -143,15 +147,15 @@ class Demand:
         return Reason.NO_KEY
 
     def dynamic_refusal(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
-        """Why the node has no room for the task, or None. It checks what placed tasks use up.
+        """Why the node has no room for the task, or None: its resources or ports are taken, or a task is in the way.
 
         A node that fails this check also fails it for all later tasks of the group that is being placed."""
         if (self.avoid or tally.avoided) and (names := tally.conflicts(task.service_name, self.avoid)):
             refusals.avoided.update(names)
             return Reason.AVOIDED
-        return self._lacks_room(tally, task, refusals)
+        return self._check_free_resources(tally, task, refusals)
 
-    def _lacks_room(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
+    def _check_free_resources(self, tally: NodeTally, task: Task, refusals: Refusals) -> Reason | None:
         if self.resources.nano_cpus > tally.nano_cpus:
             refusals.most_cpus = max(refusals.most_cpus, tally.nano_cpus)
             return Reason.CPU
@@ -200,7 +204,7 @@ def full_demand(snapshot: Snapshot, service_id: str, spec: TaskSpec) -> Demand:
 
 def explain_one(reason: Reason, refusals: Refusals, demand: Demand) -> str:
     """Why one node was refused, for example `has too little memory (1 GiB wanted, 100 MiB free)`."""
-    return reason.value[0] + _detail(reason, 1, refusals, demand)
+    return reason.value[0] + _details_in_parentheses(reason, 1, refusals, demand)
 
 
 def explain(refusals: Refusals, demand: Demand) -> str:
@@ -212,11 +216,11 @@ def explain(refusals: Refusals, demand: Demand) -> str:
     parts = []
     for reason, count in sorted(refusals.counts.items(), key=lambda item: (-item[1], item[0].name)):
         words = f"1 node {reason.value[0]}" if count == 1 else f"{count} nodes {reason.value[1]}"
-        parts.append(words + _detail(reason, count, refusals, demand))
+        parts.append(words + _details_in_parentheses(reason, count, refusals, demand))
     return f"no suitable node: {', '.join(parts)}"
 
 
-def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> str:
+def _details_in_parentheses(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> str:
     """The details, in parentheses, of why `count` nodes cannot run the task. Empty if the reason says it all."""
     detail = _describe_mismatch(reason, refusals, demand) or _describe_lack_of_room(reason, count, refusals, demand)
     return f" ({detail})" if detail else ""

@@ -53,7 +53,7 @@ def pods_of(snapshot: Snapshot) -> Mapping[str, Pod]:
 def pod_of(snapshot: Snapshot, service_id: str) -> Pod | None:
     """The pod of a main service or of a sidecar. None if the service is in no pod.
 
-    It does not compute the other pods, because a release calls it after each write."""
+    The other pods are not computed, because a release calls this function after each write."""
     if (pods := _PODS.get(snapshot.services)) is not None:
         return pods.get(service_id)
     if (main := _main_or_self(snapshot.services, service_id)) is None:
@@ -80,10 +80,11 @@ def main_of(snapshot: Snapshot, service_id: str) -> Service | None:
 
 
 def check_pod(snapshot: Snapshot, service_id: str) -> None:
-    """Repeats the test of whether the service belongs to a pod, and lets an exception from that test propagate.
+    """Raises the exception, if any, that occurs in deciding whether the service belongs to a pod.
 
-    `pod_of` suppresses such an exception, because all services share its result, and users must still be able to update
-    this service."""
+    `pod_of` suppresses that exception, because all services share its result, and users must still be able to update
+    this service.
+    """
     if (main := _main_or_self(snapshot.services, service_id)) is not None:
         for sidecar in snapshot.services.using_network_of(main.spec.name):
             if service_id in (main.id, sidecar.id):
@@ -118,7 +119,7 @@ def is_update_held(sidecar: Service) -> bool:
 
 
 def listed_sidecars(snapshot: Snapshot, task: Task) -> dict[str, ServiceRevision]:
-    """The revisions in `Task.sidecars`, by the ids of their services."""
+    """The revisions of the sidecars that run beside this main task (`Task.sidecars`), by the ids of their services."""
     return {revision.service_id: revision for revision in filter(None, map(snapshot.revisions.get, task.sidecars))}
 
 
@@ -137,7 +138,7 @@ def next_sidecars(snapshot: Snapshot, service_id: str, old: Task | None, *, is_u
 
 
 def sidecar_task(snapshot: Snapshot, service_id: str, partner: Task) -> Task | None:
-    """The sidecar's task beside the main task `partner`. It is not marked for shutdown, but it may have exited."""
+    """The sidecar's task beside the main task `partner`, even if it has exited. None if it is marked for shutdown."""
     tasks = reversed(snapshot.tasks.in_slot(service_id, slot_key(partner)))
     return next((task for task in tasks if task.partner_id == partner.id and is_wanted(task)), None)
 

@@ -28,6 +28,8 @@ type MemberId = tuple[str, SlotKey]  # the id of the service, and the slot
 
 
 class QuorumMember(NamedTuple):
+    """One slot of a service whose tasks replicate each other, such as one server of an etcd cluster."""
+
     service: Service
     key: SlotKey
     tasks: tuple[Task, ...] = ()  # all of the slot, oldest first
@@ -94,6 +96,7 @@ def peers_of(snapshot: Snapshot, service: Service) -> list[Service]:
 
 
 def _can_have_members(snapshot: Snapshot, service: Service) -> bool:
+    """Whether the service's tasks can be members of a quorum. Those of jobs, pods' sidecars and removed services cannot."""
     return not service.removing and not is_job(service.spec) and main_of(snapshot, service.id) is None
 
 
@@ -115,16 +118,18 @@ def members_of(snapshot: Snapshot, quorum: Quorum) -> list[QuorumMember]:
 def members_in(snapshot: Snapshot, service: Service) -> Iterator[QuorumMember]:
     """Yields a `QuorumMember` for each slot of the service, also for slots that have no task yet."""
     slots = dict(snapshot.tasks.slots(service.id))
-    keys = [key for key, tasks in slots.items() if _has_slot(snapshot, service, tasks)]
+    keys = [key for key, tasks in slots.items() if _slot_belongs_to_service(snapshot, service, tasks)]
     if mode_name(service.spec) == "replicated":
         missing = filterfalse(set(keys).__contains__, count(1))
         keys += list(islice(missing, max(0, current_replicas(service) - len(keys))))
     for key in keys:
         tasks = tuple(task for task in slots.get(key, ()) if not task.canary)
-        yield QuorumMember(service, key, tasks, next((task for task in tasks if _serves(snapshot, task)), None))
+        yield QuorumMember(
+            service, key, tasks, next((task for task in tasks if _is_healthy_on_live_node(snapshot, task)), None)
+        )
 
 
-def _has_slot(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> bool:
+def _slot_belongs_to_service(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> bool:
     """Whether the slot with these tasks still belongs to the service.
 
     A global service also keeps the slot of a drained node, and all slots while it is stopped."""
@@ -134,6 +139,6 @@ def _has_slot(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> bo
     return node is not None and (service.stopped or node.spec.availability == AVAILABILITY_DRAIN)
 
 
-def _serves(snapshot: Snapshot, task: Task) -> bool:
+def _is_healthy_on_live_node(snapshot: Snapshot, task: Task) -> bool:
     node = snapshot.nodes.get(task.node_id)
     return is_serving(task) and node is not None and node.status.state != NODE_STATE_DOWN

@@ -25,5 +25,5 @@ def was_named(node: Node, constraint: Constraint, since: float = 0.0) -> bool:
 
 
 def may_keep_task(node: Node, task: Task, constraint: Constraint) -> bool:
-    """Whether the constraint lets a task stay on its node."""
+    """Whether the node meets the constraint, or met it under a host name that it has had since the task was created."""
     return constraint.allows(node) or was_named(node, constraint, seconds_of(task.meta.created_at))

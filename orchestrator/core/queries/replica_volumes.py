@@ -29,6 +29,7 @@ class Sharing(enum.Enum):
 
 
 def sharing_of(snapshot: Snapshot, service: Service) -> Sharing:
+    """Decides whether the service's replicas share their local volumes on one node, or each node has its own files."""
     spec, role = service.spec, role_of(snapshot, service)
     if role.is_database and not role.is_recorded:
         return Sharing.EXCLUSIVE
@@ -38,8 +39,12 @@ def sharing_of(snapshot: Snapshot, service: Service) -> Sharing:
         return Sharing.SHARED if recorded == EarlierRole.REPLICAS_SHARED else Sharing.SEPARATE
     if not common_volumes(snapshot, spec):  # readers follow their volume
         return Sharing.SEPARATE if names_slot(spec) or role.is_database else Sharing.SHARED
-    is_said = label_of(spec, DATABASE_LABEL) is False
-    return Sharing.SHARED if is_said or (role.is_application and not names_slot(spec)) else Sharing.UNDECLARED
+    is_labelled_no_database = label_of(spec, DATABASE_LABEL) is False
+    return (
+        Sharing.SHARED
+        if is_labelled_no_database or (role.is_application and not names_slot(spec))
+        else Sharing.UNDECLARED
+    )
 
 
 def has_several_tasks(service: Service) -> bool:

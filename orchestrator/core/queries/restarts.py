@@ -62,10 +62,10 @@ def allows_restart(task: Task, slot: Sequence[Task], policy: RestartPolicy, ende
         return False
     if policy.condition == RESTART_CONDITION_ON_FAILURE and task.status.state == TASK_STATE_COMPLETE:
         return False
-    return not policy.max_attempts or _restarts_before(task, slot, policy, ended) < policy.max_attempts
+    return not policy.max_attempts or _count_earlier_restarts(task, slot, policy, ended) < policy.max_attempts
 
 
-def _restarts_before(task: Task, slot: Sequence[Task], policy: RestartPolicy, ended: float) -> int:
+def _count_earlier_restarts(task: Task, slot: Sequence[Task], policy: RestartPolicy, ended: float) -> int:
     """How often tasks of this slot and revision were restarted within the policy's window.
 
     The window ends when the task exited, so the result does not change with time. Tasks from before the service was stopped or

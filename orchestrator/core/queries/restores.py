@@ -10,6 +10,7 @@ from orchestrator.core.store.states import is_confirmed_stopped, is_live
 
 
 def is_running(restore: StackRestore) -> bool:
+    """Whether the restore of a stack has begun, and has neither finished nor failed."""
     return bool(restore.id) and restore.stage != StackRestore.STAGE_DONE and not restore.error
 
 
@@ -55,7 +56,9 @@ def describe_restore_wait(snapshot: Snapshot, stack: Stack) -> str:
 
 
 def are_backups_read(snapshot: Snapshot, volume: str) -> bool:
-    """Whether the restore of a stack, or a clone from backups, still needs a backup of this volume. Proofs use such clones."""
+    """Whether the restore of a stack, or a clone from backups, still needs a backup of this volume.
+
+    The scheduled test restores of backups (*proofs*) use these clones."""
     for stack in snapshot.table(kinds.STACK):
         restore, clone = stack.restore, stack.copy
         if is_running(restore) and any(each.name == volume for each in restore.volumes):

@@ -1,6 +1,7 @@
-"""Says whether a service is a database, an application or undeclared, and why. Pure.
+"""Says whether a service is a database, an application or undeclared, and why. That is its *role*. Pure.
 
-It reads only what the user has declared, and what nodes have seen. docs/guides/data.md says how each role is treated.
+The role decides how updates, moves and failures treat the service's data; see docs/guides/data.md. It depends only on what
+the user has declared, and on what nodes have seen. A *cache* is a volume whose files may be lost.
 """
 
 from collections.abc import Iterable
@@ -28,6 +29,8 @@ _CACHES: WeakKeyDictionary[Snapshot, dict[str, bool]] = WeakKeyDictionary()  # e
 
 
 class Role(NamedTuple):
+    """Whether a service is a database, an application or undeclared, with the reason that users see."""
+
     kind: types.DataRole.ValueType
     reason: str
     is_recorded: bool = False  # an upgrade has kept it; see `Service.earlier_role`
@@ -116,10 +119,10 @@ def has_data(snapshot: Snapshot, service: types.Service) -> bool:
         return True
     if writable_paths(spec) and is_database(snapshot, service):
         return True
-    return any(map(_has_written, snapshot.tasks.of_service(service.id)))
+    return any(map(_has_written_data, snapshot.tasks.of_service(service.id)))
 
 
-def _has_written(task: types.Task) -> bool:
+def _has_written_data(task: types.Task) -> bool:
     """Whether the task has written to a bind mount or an anonymous volume.
 
     Nodes do not watch directories on file servers, so this is also True if the task mounts one."""
@@ -131,7 +134,7 @@ def _has_written(task: types.Task) -> bool:
 def always_stops_first(snapshot: Snapshot, service: types.Service) -> bool:
     """Whether updates must stop the old task first, whatever the spec says. That holds for a database with data.
 
-    A service that is a database only by an upgrade's record keeps the update order of its spec."""
+    If only an earlier version of swarmctl took the service for a database, the update order of its spec applies."""
     role = role_of(snapshot, service)
     return role.is_database and not role.is_recorded and has_data(snapshot, service)
 

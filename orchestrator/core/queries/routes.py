@@ -1,4 +1,4 @@
-"""All that proxies serve: the routes of services, and that of the console."""
+"""Finds everything that the proxies serve: the routes of services, and the route of the console (the swarm's web pages)."""
 
 from swarm.basics.names import some_of
 from swarm.specs.https.closed import open_routes
@@ -11,7 +11,10 @@ from orchestrator.core.store.snapshot import Snapshot
 
 
 def console_service(snapshot: Snapshot) -> Service | None:
-    """The console as a service that has only a route, with the newest version of its secret. None while it is off."""
+    """The swarm's web console in the form of a service that has only a route. None while the console is off.
+
+    The route refers to the newest version of its secret.
+    """
     if snapshot.cluster is None or not snapshot.cluster.spec.console.domain:
         return None
     service = Service(id=CONSOLE_ID, spec=console_spec(snapshot.cluster.spec))

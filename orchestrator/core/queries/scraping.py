@@ -20,6 +20,8 @@ TARGET_LABELS = ("job", "instance", "service", "stack", "task", "task_id", "node
 
 
 class Scraping(NamedTuple):
+    """The ports and the path from which Prometheus reads the metrics of a service's tasks."""
+
     ports: tuple[int, ...]
     path: str  # with its query
 

@@ -1,5 +1,7 @@
 """Says which task of a singleton's slot may run (`swarm.specs.scheduling.leases` has the rules).
 
+A *singleton* is a service whose task must never run twice. Its task runs only with a *lease*, the managers' permission.
+
 A task gets its lease only after all older tasks of its slot have certainly stopped. So two tasks never overlap, whatever the
 controllers decide. They only have to stop the older task. The runs of a job share their slots. The tasks of a removed service
 come before all tasks of a new service with the same name. The same holds for a task that has a lease because it is the
@@ -27,7 +29,10 @@ def may_hold_lease(task: Task) -> bool:
 
 
 def gets_lease(snapshot: Snapshot, task: Task) -> bool:
-    """Whether the managers grant the task a lease now. A running task has awaited its predecessors already."""
+    """Whether the managers grant the task a lease now.
+
+    A task that has not started yet gets one only after all older tasks of its slot have stopped.
+    """
     if task.lease != TASK_LEASE_RENEWED or is_ended(task):
         return False
     return task.status.state == TASK_STATE_RUNNING or awaited_predecessor(snapshot, task) is None
@@ -57,7 +62,7 @@ def _tasks_of_slot(snapshot: Snapshot, task: Task) -> Iterator[Task]:
 
 
 def _tasks_of_removed_services(snapshot: Snapshot, task: Task) -> Iterator[Task]:
-    """The tasks of earlier services with the same name. It looks at all services, so only waiting tasks should ask."""
+    """Yields the tasks of removed services with the same name. This scans all services, so call it only for waiting tasks."""
     for service_id in snapshot.tasks.service_ids():
         service = snapshot.services.get(service_id)
         if service_id != task.service_id and (service is None or service.removing):
@@ -67,7 +72,7 @@ def _tasks_of_removed_services(snapshot: Snapshot, task: Task) -> Iterator[Task]
 
 
 def _runs_without_lease(snapshot: Snapshot, task: Task) -> bool:
-    """Whether a task from before the singleton label may still run.
+    """Whether a task may still run that was created before its service became a singleton, and so has no lease.
 
     False on a lost node, because nothing can stop the task there."""
     node = snapshot.nodes.get(task.node_id)

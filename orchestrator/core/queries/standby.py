@@ -1,11 +1,11 @@
 """Says whether a restored swarm is on standby. Pure.
 
-A snapshot of the managers' state has everything with which the original swarm acts on the outside: backup targets, the
+A saved copy of the managers' state has everything with which the original swarm acts on the outside: backup targets, the
 webhook, the ACME account, file servers, and a CA that its nodes trust. A swarm that was restored on a new host cannot
-know whether the original still runs. So it changes nothing through these until the operator runs `swarm resume`. Its
-services do run, but at a new address they reach nothing outside (`isolated_nodes`).
+know whether the original still runs. So it is *on standby*: it changes nothing through these until the operator runs
+`swarm resume`. Its services do run, but at a new address they reach nothing outside (`isolated_nodes`).
 
-A label of the cluster marks the standby. A new field could not, because the snapshot may have any feature level.
+A label of the cluster marks the standby. A new field could not, because the saved state may be in any earlier format.
 """
 
 from swarm.rules.feature_levels import RESTORED_LABEL

@@ -38,8 +38,8 @@ def stop_deadline(snapshot: Snapshot, task: Task) -> float:
     """The wall-clock time at which a stopping task is killed at the latest."""
     partner = snapshot.tasks.get(task.partner_id)
     if partner is not None and is_still_stopping(snapshot, partner):  # a sidecar stops after its main task
-        return stop_deadline(snapshot, partner) + _longest_stop(snapshot, task)
-    return seconds_of(task.meta.updated_at) + _longest_stop(snapshot, task)
+        return stop_deadline(snapshot, partner) + _max_seconds_to_stop(snapshot, task)
+    return seconds_of(task.meta.updated_at) + _max_seconds_to_stop(snapshot, task)
 
 
 def describe_deadline(snapshot: Snapshot, task: Task, now: float) -> str:
@@ -69,7 +69,7 @@ def _awaits_connections(task: Task) -> bool:
     return task.status.cause == TASK_CAUSE_AWAITS_CONNECTIONS
 
 
-def _longest_stop(snapshot: Snapshot, task: Task) -> float:
+def _max_seconds_to_stop(snapshot: Snapshot, task: Task) -> float:
     grace = grace_period_of(snapshot, task)
     longest = 2 * grace if _awaits_connections(task) else grace
     return min(longest, DEFAULT_GRACE_PERIOD) if task.has_short_grace else longest

@@ -1,4 +1,7 @@
-"""Counts the tasks and free resources of a node. The scheduler updates these counts while it places tasks."""
+"""Counts the tasks and free resources of a node, its *tally*. The scheduler updates these counts while it places tasks.
+
+A service *avoids* another one if a placement rule keeps them on different nodes (anti-affinity).
+"""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -32,7 +35,7 @@ class NodeTally:
     def conflicts(self, service: str, avoid: Iterable[Avoidance], *, preferred: bool = False) -> list[str]:
         """The services on this node that `service` avoids, or that avoid it.
 
-        It reads only the strict rules, or only the preferences if `preferred` is set."""
+        Only the strict rules are checked, or only the preferences if `preferred` is set."""
         names = {each.service for each in avoid if each.preferred == preferred and each.service in self.services}
         names.update(name for name, is_preferred in self.avoided.get(service, ()) if is_preferred == preferred)
         return sorted(names)
@@ -42,11 +45,11 @@ class NodeTally:
         for each in avoid:
             self.avoided.setdefault(each.service, set()).add((service, each.preferred))
 
-    def offer(self, kind: str) -> GenericResource:
+    def offered_resources(self, kind: str) -> GenericResource:
         """The node's generic resources of this kind, such as its GPUs, whether or not they are in use."""
         return offer_for(kind, self.node.description.resources.generic)
 
-    def free(self, kind: str, given_up: Iterable[GenericResource] = ()) -> tuple[int, list[str]]:
+    def free_resources(self, kind: str, given_up: Iterable[GenericResource] = ()) -> tuple[int, list[str]]:
         """The number of free generic resources of a kind, and their ids if they have any.
 
         The result also includes `given_up`, the resources that a stopping task is about to release."""
@@ -54,7 +57,7 @@ class NodeTally:
         for each in given_up:
             if each in held:
                 held.remove(each)
-        offer, taken = self.offer(kind), {id_ for each in held for id_ in each.ids}
+        offer, taken = self.offered_resources(kind), {id_ for each in held for id_ in each.ids}
         ids = [id_ for id_ in offer.ids if id_ not in taken]
         return len(ids) if offer.ids else offer.count - sum(each.count for each in held), ids
 
@@ -62,22 +65,22 @@ class NodeTally:
         """Chooses the generic resources for a task. None if the node lacks some."""
         chosen = []
         for each in wanted.shared:
-            offer = self.offer(each.kind)
-            ids = [each.wanted_id] if each.wanted_id else self._least_used(offer.kind, offer.ids)[: each.count]
+            offer = self.offered_resources(each.kind)
+            ids = [each.wanted_id] if each.wanted_id else self._least_used_first(offer.kind, offer.ids)[: each.count]
             if len(ids) < each.count or not {*offer.ids, *offer.aliases}.issuperset(ids):
                 return None
             chosen.append(GenericResource(kind=offer.kind, ids=ids))
-        for kind in dict.fromkeys(self.offer(each.kind).kind for each in wanted.generic):
-            alike = [each for each in wanted.generic if self.offer(each.kind).kind == kind]
+        for kind in dict.fromkeys(self.offered_resources(each.kind).kind for each in wanted.generic):
+            alike = [each for each in wanted.generic if self.offered_resources(each.kind).kind == kind]
             count, named = sum(each.count for each in alike), {each.wanted_id for each in alike} - {""}
-            free, ids = self.free(kind, given_up)
+            free, ids = self.free_resources(kind, given_up)
             if count > free or not named.issubset(ids):
                 return None
-            ids = [*sorted(named), *(id_ for id_ in self._least_used(kind, ids) if id_ not in named)]
+            ids = [*sorted(named), *(id_ for id_ in self._least_used_first(kind, ids) if id_ not in named)]
             chosen.append(GenericResource(kind=kind, count=count, ids=ids[:count]))
         return chosen
 
-    def _least_used(self, kind: str, ids: Iterable[str]) -> list[str]:
+    def _least_used_first(self, kind: str, ids: Iterable[str]) -> list[str]:
         """Sorts the ids of a generic resource by the number of tasks that use each."""
         users = Counter(id_ for each in self.held if each.kind == kind for id_ in each.ids)
         return sorted(ids, key=users.__getitem__)
@@ -108,7 +111,7 @@ class NodeTally:
         return devices
 
     def release(self, claim: Claim, devices: Iterable[GenericResource]) -> None:
-        """Undoes `hold`."""
+        """Frees the resources and ports that `hold` has reserved for a slot's next task."""
         for each in devices:
             self.held.remove(each)
         self.nano_cpus += claim.resources.nano_cpus

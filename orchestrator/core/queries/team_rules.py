@@ -1,6 +1,6 @@
 """The constraints and limits that a service's tasks get from the team that owns the service.
 
-They are not written into the spec, so a change of the team does not make a stack differ from its last release.
+These rules are not written into the spec, so a change of the team does not make a stack differ from its last release.
 """
 
 from swarm.specs.teams.limits import task_limits

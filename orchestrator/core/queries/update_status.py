@@ -42,7 +42,7 @@ def set_status(
 ) -> None:
     """Sets the update status of `service`, which must be a copy."""
     status = service.update_status
-    if status.state or state != types.UPDATE_STATE_UPDATING:  # an update that had to wait has its watch already
+    if status.state or state != types.UPDATE_STATE_UPDATING:  # an update that had to wait already watches its site
         service.ClearField("site_watch")
     if state in IN_PROGRESS:
         status.started_at.CopyFrom(timestamp(now))

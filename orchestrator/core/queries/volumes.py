@@ -1,5 +1,7 @@
 """Finds the declaration of a volume, and says whether a mount pins its tasks to a node or holds data. Pure.
 
+A volume's *declaration* is its options, as the managers store them. A *cache* is a volume whose files may be lost.
+
 The shared functions `binds` and `holds_data` read only specs, so nodes and clients can use them. The managers also know
 which volumes are caches because of their mount paths (`caches`). The functions here add that knowledge.
 """
@@ -15,12 +17,12 @@ from orchestrator.core.store import Snapshot
 
 
 def volume_named(snapshot: Snapshot, name: str) -> Volume:
-    """The volume's declaration, or a blank one."""
+    """The stored volume of this name, or one that has only the name if the managers store none."""
     return snapshot.volumes.by_name(name) or Volume(spec=VolumeSpec(name=name))
 
 
 def declaration_of(snapshot: Snapshot, mount: Mount) -> Volume:
-    """The declaration of the mount's volume, or a blank one."""
+    """The stored volume that the mount refers to, or one that has only its name if the managers store none."""
     return snapshot.volumes.get(mount.declared.id) or volume_named(snapshot, mount.source)
 
 
@@ -40,5 +42,5 @@ def mount_pins_tasks(snapshot: Snapshot, mount: Mount, declared: Volume | None =
 
 
 def mount_holds_data(snapshot: Snapshot, mount: Mount, *declared: VolumeSpec) -> bool:
-    """Like `holds_data`, but False for a volume that is a cache because of its mount path."""
+    """Whether the mount may hold files that must not be lost. Mounts for logs, caches and the like do not."""
     return holds_data(mount, *declared) and not is_cache_mount(snapshot, mount)

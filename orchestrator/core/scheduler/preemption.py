@@ -24,7 +24,8 @@ def tasks_to_preempt(snapshot: Snapshot, task: Task, demand: Demand, nodes: Iter
     for found in nodes:
         if demand.static_refusal(found.node, Refusals()):
             continue
-        wanted, held, leaving = {found.offer(each.kind).kind for each in demand.resources.generic}, list(found.held), []
+        wanted = {found.offered_resources(each.kind).kind for each in demand.resources.generic}
+        held, leaving = list(found.held), []
         for other in sorted(
             snapshot.tasks.with_ports_or_generic_resources(found.node.id), key=lambda each: (is_live(each), each.id)
         ):

@@ -39,12 +39,12 @@ def test_old_content_goes_with_the_last_revision_that_names_it() -> None:
 
 
 def test_a_secret_that_stays_after_its_task_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    right = Needs.remove
+    right = Needs.remove_references
 
     def remove(self: Needs, node_id: str, keys: Iterable[Key]) -> None:
         right(self, node_id, [key for key in keys if key[0] is not kinds.SECRET])
 
-    monkeypatch.setattr(Needs, "remove", remove)
+    monkeypatch.setattr(Needs, "remove_references", remove)
     with pytest.raises(AssertionError, match="has other secrets than its tasks need"):
         rotate()
 

@@ -1,6 +1,6 @@
-"""The changes that one batch of store events makes to the assignments (*mirrors*) of all nodes.
+"""The changes that one batch of store events makes to the assignments of all nodes. Pure.
 
-Each session picks the parts for its node. Pure.
+Each session picks the parts for its node. `Fragments` are serialized changes, by the key of the object.
 """
 
 from dataclasses import dataclass, field
@@ -32,13 +32,13 @@ class AssignmentDiff:
         """The nodes that receive changes. None means all nodes."""
         if self.all_nodes:
             return None
-        return {*self.nodes, *self._network_parts, *(reader.node_id for reader in self.readers)}
+        return {*self.nodes, *self._network_changes_by_node, *(reader.node_id for reader in self.readers)}
 
     def nodes_that_must_acknowledge(self) -> set[str] | None:
         """The nodes whose endpoint table or proxy may change, and which must acknowledge `index`. None means all nodes.
 
-        Of a large service, a node may hold only a sample of endpoints, which only the manager with its session knows.
-        If a change misses that sample, this manager acknowledges on behalf of the node.
+        A node may hold only a sample of a large service's endpoints, and only the manager with its session knows which.
+        If a change does not affect that sample, this manager acknowledges on behalf of the node.
         """
         if self.all_must_acknowledge:
             return None
@@ -47,7 +47,7 @@ class AssignmentDiff:
     def changes_for_node(self, node_id: str, reader: SampleReader | None = None) -> Fragments:
         """The changes for `node_id`. Do not modify the result: sessions may share it."""
         parts = [self.all_nodes] if self.all_nodes else []
-        parts += self._network_parts.get(node_id, ())
+        parts += self._network_changes_by_node.get(node_id, ())
         own = self.nodes.get(node_id)
         if own:
             parts.append(own)
@@ -65,7 +65,7 @@ class AssignmentDiff:
         return merged
 
     @cached_property
-    def _network_parts(self) -> dict[str, list[Fragments]]:
+    def _network_changes_by_node(self) -> dict[str, list[Fragments]]:
         parts: dict[str, list[Fragments]] = {}
         for network_id, part in self.networks.items():
             for node_id in self.network_nodes[network_id]:

@@ -1,7 +1,8 @@
 """Derives what other nodes must know to reach a task, a service or a node.
 
 These are an endpoint for each network of a task, a service's name and virtual IP, and a peer for each end of a tunnel.
-An endpoint exists as long as its task has addresses and a node and has not ended. So other nodes can program it before
+A task *serves* while it may get new connections.
+An endpoint exists as long as its task has addresses and a node and has not ended. So other nodes can set it up before
 the task starts, and keep it while the task drains. Routes and published ports lead to it only while `serving` is set. A
 stopping task does not serve, unless it is the last one of its service and a successor is prepared (`EndpointPhase.leaving`).
 Likewise, a task on an unfit or silent node serves only while no other one does.
@@ -55,11 +56,11 @@ def phase_of(task: types.Task, *, node_is_live: bool, node_is_suspect: bool = Fa
     heartbeats.
     """
     status = task.status
-    return _phase(status.state, status.health, task.desired_state, node_is_live, node_is_suspect)
+    return _cached_phase(status.state, status.health, task.desired_state, node_is_live, node_is_suspect)
 
 
 @lru_cache(maxsize=1024)
-def _phase(
+def _cached_phase(
     state: types.TaskState.ValueType,
     health: types.HealthState.ValueType,
     desired: types.TaskState.ValueType,
@@ -104,7 +105,7 @@ def endpoints_of(
     starting: bool = False,
 ) -> Iterator[dispatcher.Endpoint]:
     """The task's endpoint on each of its networks."""
-    hostname = _hostname(task, node, revision)
+    hostname = _hostname_of_task(task, node, revision)
     for attachment in task.attachments:
         if attachment.network_id and attachment.address:
             yield dispatcher.Endpoint(
@@ -122,7 +123,7 @@ def endpoints_of(
             )
 
 
-def _hostname(task: types.Task, node: types.Node | None, revision: types.ServiceRevision | None) -> str:
+def _hostname_of_task(task: types.Task, node: types.Node | None, revision: types.ServiceRevision | None) -> str:
     """The task's name on its networks: the container's configured hostname, or else the task's name."""
     template = revision.spec.task.container.hostname if revision is not None else ""
     if revision is not None and "{{" in template:
@@ -137,7 +138,7 @@ def _hostname(task: types.Task, node: types.Node | None, revision: types.Service
 def service_endpoints_of(
     service: types.Service, ingress_id: str, default_network_id: str
 ) -> Iterator[dispatcher.ServiceEndpoint]:
-    """The service's name and virtual IP on each of its networks. On the ingress network, also its ports."""
+    """Yields the service's name and virtual IP on each of its networks. On the ingress network, it adds the ports."""
     virtual_ips = {vip.network_id: vip.address for vip in service.virtual_ips}
     configs = {config.network: config for config in service.spec.task.networks}
     networks = set(virtual_ips) | (set(configs) or {default_network_id})

@@ -1,6 +1,7 @@
-"""Follows which nodes must have the images of a service before a failover, and sends them `FailoverImages`. Pure.
+"""Tracks which nodes must fetch the images of a service before a failover, and sends them `FailoverImages`. Pure.
 
-`core.volumes.failover_images` has the rule. This module applies it again to the services that a batch may concern.
+These nodes have a copy of one of the service's volumes. `core.volumes.failover_images` has the whole rule. This module
+applies it again to the services that a batch of store events may affect.
 """
 
 from collections.abc import Iterator, Mapping
@@ -17,10 +18,10 @@ from orchestrator.core.store.faults import Faults
 from orchestrator.core.volumes.failover_images import able_nodes, copy_nodes, fails_over, images_of, pod_services
 from orchestrator.core.volumes.homes import has_slot_volumes, possible_users
 
-type _Touched = Mapping[Kind[Any], list[str]]
+type _ChangedIds = Mapping[Kind[Any], list[str]]
 
 
-class _Record(NamedTuple):
+class _ImagesToFetch(NamedTuple):
     """Which nodes must fetch the images of one service in advance, and the serialized message that they get."""
 
     pod: frozenset[str] = frozenset()  # the ids of its services
@@ -30,27 +31,27 @@ class _Record(NamedTuple):
 
 
 class FailoverNodes:
-    """The images that each node must fetch in advance. Keep it up to date with `apply`."""
+    """Tracks which nodes must fetch which images in advance, to be ready for a failover. Update it with `apply`."""
 
     def __init__(self, faults: Faults) -> None:
         self._faults = faults
         self._volumes: dict[str, str] = {}  # id → name, of those with `failover`
-        self._records: dict[str, _Record] = {}  # by the id of the service
+        self._records: dict[str, _ImagesToFetch] = {}  # by the id of the service
 
     def assignments_of(self, node_id: str) -> list[bytes]:
         """The serialized `FailoverImages` of all services whose images this node must fetch in advance."""
         return [record.fragment for record in self._records.values() if node_id in record.receivers]
 
-    def apply(self, snapshot: Snapshot, touched: _Touched) -> dict[str, Fragments]:
+    def apply(self, snapshot: Snapshot, touched: _ChangedIds) -> dict[str, Fragments]:
         """Updates the records for the `touched` objects, which may have changed. Returns the changes for each node."""
-        service_ids = set(self._follow_volumes(snapshot, touched))
+        service_ids = set(self._update_failover_volumes(snapshot, touched))
         if self._volumes or self._records:
-            service_ids.update(self._touched_services(snapshot, touched))
+            service_ids.update(self._affected_services(snapshot, touched))
         sent: dict[str, Fragments] = {}
-        for service_id in sorted(self._with_pods(snapshot, service_ids)):
-            old = new = self._records.pop(service_id, _Record())
+        for service_id in sorted(self._with_services_of_same_pods(snapshot, service_ids)):
+            old = new = self._records.pop(service_id, _ImagesToFetch())
             with self._faults.guard(STEP, kinds.SERVICE, service_id):
-                new = _record_of(snapshot, snapshot.services.get(service_id))
+                new = _images_to_fetch_for(snapshot, snapshot.services.get(service_id))
             if new.copy_nodes:
                 self._records[service_id] = new
             key = wire.other_key(FailoverImages, service_id)
@@ -60,7 +61,7 @@ class FailoverNodes:
                 sent.setdefault(node_id, {})[key] = new.fragment
         return sent
 
-    def _follow_volumes(self, snapshot: Snapshot, touched: _Touched) -> Iterator[str]:
+    def _update_failover_volumes(self, snapshot: Snapshot, touched: _ChangedIds) -> Iterator[str]:
         """Yields the services that may use a changed volume which has or had `failover`."""
         for volume_id in touched.get(kinds.VOLUME, ()):
             name, volume = self._volumes.pop(volume_id, ""), snapshot.volumes.get(volume_id)
@@ -69,7 +70,7 @@ class FailoverNodes:
             if name:
                 yield from (service.id for service in possible_users(snapshot, name))
 
-    def _touched_services(self, snapshot: Snapshot, touched: _Touched) -> Iterator[str]:
+    def _affected_services(self, snapshot: Snapshot, touched: _ChangedIds) -> Iterator[str]:
         yield from touched.get(kinds.SERVICE, ())
         yield from touched.get(kinds.SERVICE_LOGINS, ())
         tasks = filter(None, map(snapshot.tasks.get, touched.get(kinds.TASK, ())))
@@ -81,16 +82,16 @@ class FailoverNodes:
         if node_ids := set(touched.get(kinds.NODE, ())):
             yield from (id_ for id_, record in self._records.items() if not node_ids.isdisjoint(record.copy_nodes))
 
-    def _with_pods(self, snapshot: Snapshot, service_ids: set[str]) -> set[str]:
+    def _with_services_of_same_pods(self, snapshot: Snapshot, service_ids: set[str]) -> set[str]:
         """Adds the services that share a pod with one of these, or did so before."""
         services = filter(None, map(snapshot.services.get, service_ids))
         present = (each.id for service in services for each in pod_services(snapshot, service))
         return service_ids.union(present, *(self._records[id_].pod for id_ in service_ids & self._records.keys()))
 
 
-def _record_of(snapshot: Snapshot, service: Service | None) -> _Record:
+def _images_to_fetch_for(snapshot: Snapshot, service: Service | None) -> _ImagesToFetch:
     if service is None or not (node_ids := copy_nodes(snapshot, service)):
-        return _Record()
+        return _ImagesToFetch()
     team, logins = snapshot.teams.owner_of(service.spec.name), snapshot.table(kinds.SERVICE_LOGINS).get(service.id)
     message = FailoverImages(
         id=service.id,
@@ -98,7 +99,7 @@ def _record_of(snapshot: Snapshot, service: Service | None) -> _Record:
         team_id=team.id if team else "",
         logins=logins.logins if logins else (),
     )
-    return _Record(
+    return _ImagesToFetch(
         pod=frozenset(each.id for each in pod_services(snapshot, service)),
         copy_nodes=frozenset(node_ids),
         receivers=frozenset(able_nodes(snapshot, service, node_ids)),

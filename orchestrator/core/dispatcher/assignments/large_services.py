@@ -1,4 +1,7 @@
-"""Decides which services are so large that nodes get only samples of their endpoints. Managers need not agree on it."""
+"""Decides which services are so large that each node gets only a few of their endpoints, a *sample*.
+
+The managers need not agree on this.
+"""
 
 import logging
 import os
@@ -23,6 +26,7 @@ class Threshold(NamedTuple):
 
     @classmethod
     def configured(cls) -> Threshold:
+        """The limits from the environment variable SWARM_LARGE_ABOVE, or else the defaults."""
         text = os.environ.get(VARIABLE, "")
         nodes, _, tasks = text.partition(",")
         if nodes.isdecimal() and tasks.isdecimal():

@@ -1,7 +1,8 @@
-"""The services and endpoints of each network, serialized.
+"""Keeps the services and endpoints of each network in serialized form. Pure.
 
 The endpoints of one service on one network are a *group*. Every node on a network holds its services and its small
-groups. `samples` decides what each node gets of a large group. Pure.
+groups; these are the network's *common section*. Of a large group, a node may get only a few endpoints (`samples`).
+A *fragment* is one serialized object, or its removal.
 """
 
 from collections.abc import Callable, Collection
@@ -46,7 +47,7 @@ class NetworkEndpoints:
     """The serialized services and endpoints of each network. `take_changes` ends a batch of changes."""
 
     def __init__(self) -> None:
-        self._shared: dict[str, SharedSection] = {}  # by network
+        self._common_sections: dict[str, SharedSection] = {}  # by network
         self._groups: dict[tuple[str, str], NetworkGroup] = {}
         self._large: dict[str, dict[str, NetworkGroup]] = {}  # by network and service
         self._changes: dict[str, Fragments] = {}
@@ -54,7 +55,7 @@ class NetworkEndpoints:
 
     def common_section(self, network_id: str) -> SharedSection:
         """The services and endpoints that every node on the network holds: all but the endpoints of large services."""
-        return self._shared.get(network_id) or SharedSection(network_id)
+        return self._common_sections.get(network_id) or SharedSection(network_id)
 
     def large_groups(self, network_id: str) -> Collection[NetworkGroup]:
         return self._large.get(network_id, {}).values()
@@ -62,13 +63,15 @@ class NetworkEndpoints:
     def put_service(self, network_id: str, service_id: str, service: dispatcher.ServiceEndpoint | None) -> None:
         """Adds or replaces a service on a network. None removes the service."""
         fragment = wire.change_fragment(dispatcher.AssignedObject(service=service)) if service is not None else None
-        self._share(network_id, wire.service_key(network_id, service_id), fragment)
+        self._change_common_section(network_id, wire.service_key(network_id, service_id), fragment)
 
     def put_endpoint(self, endpoint: dispatcher.Endpoint, node_id: str, *, named: bool) -> None:
         """Adds or replaces an endpoint. `named` says that it has another hostname than its task's name."""
         network_id = endpoint.network_id
         key = wire.endpoint_key(network_id, endpoint.task_id)
-        group, change = self._put(network_id, endpoint.service_id, key, node_id, wire.endpoint_fragment(endpoint))
+        group, change = self._put_into_group(
+            network_id, endpoint.service_id, key, node_id, wire.endpoint_fragment(endpoint)
+        )
         group.on_node.setdefault(node_id, set()).add(key)
         if named:
             group.named.add(key)
@@ -79,14 +82,14 @@ class NetworkEndpoints:
 
     def remove_endpoint(self, network_id: str, service_id: str, task_id: str, node_id: str) -> None:
         key = wire.endpoint_key(network_id, task_id)
-        group, change = self._put(network_id, service_id, key, node_id, None)
+        group, change = self._put_into_group(network_id, service_id, key, node_id, None)
         group.on_node.setdefault(node_id, set()).discard(key)
         if not group.on_node[node_id]:
             del group.on_node[node_id]
         group.named.discard(key)
         change.withdraws |= group.serving.pop(key, None) is not None
 
-    def _put(
+    def _put_into_group(
         self, network_id: str, service_id: str, key: wire.Key, node_id: str, fragment: bytes | None
     ) -> tuple[NetworkGroup, GroupChange]:
         group = self._groups.get((network_id, service_id))
@@ -105,7 +108,8 @@ class NetworkEndpoints:
     ) -> tuple[dict[str, Fragments], dict[NetworkGroup, GroupChange]]:
         """Ends the batch, and returns two sets of changes since the last call.
 
-        The first is by network, for all nodes on it. The second is for the groups that are or were large.
+        The first has the changes that all nodes on a network get, by network. The second has the changes of the groups
+        that are or were large. `large_size` returns the size of a large group, and 0 for a small one.
         """
         large = {}
         for group, change in self._group_changes.items():
@@ -121,18 +125,18 @@ class NetworkEndpoints:
                 large[group] = change
             else:
                 for key in change.fragments:
-                    self._share(group.network_id, key, endpoints.get(key))
+                    self._change_common_section(group.network_id, key, endpoints.get(key))
         changes, self._changes, self._group_changes = self._changes, {}, {}
         return changes, large
 
     def _reclassify_group(self, group: NetworkGroup, change: GroupChange) -> None:
-        """Moves a group that became large out of its network's shared section, or one that became small back in.
+        """Moves a group that became large out of its network's common section, or one that became small back in.
 
         `samples` sends the resulting changes to the nodes.
         """
         network_id, endpoints = group.network_id, group.endpoints.fragments
         for key in {**endpoints, **change.fragments}:
-            self._store(network_id, key, None if group.large else endpoints.get(key))
+            self._put_into_common_section(network_id, key, None if group.large else endpoints.get(key))
         if group.large:
             self._large.setdefault(network_id, {})[group.service_id] = group
         else:
@@ -140,14 +144,14 @@ class NetworkEndpoints:
             if not self._large[network_id]:
                 del self._large[network_id]
 
-    def _share(self, network_id: str, key: wire.Key, fragment: bytes | None) -> None:
-        change = self._store(network_id, key, fragment)
+    def _change_common_section(self, network_id: str, key: wire.Key, fragment: bytes | None) -> None:
+        change = self._put_into_common_section(network_id, key, fragment)
         if change is not None:
             self._changes.setdefault(network_id, {})[key] = change
 
-    def _store(self, network_id: str, key: wire.Key, fragment: bytes | None) -> bytes | None:
-        section = self._shared[network_id] = self.common_section(network_id)
+    def _put_into_common_section(self, network_id: str, key: wire.Key, fragment: bytes | None) -> bytes | None:
+        section = self._common_sections[network_id] = self.common_section(network_id)
         change = section.put(key, fragment)
         if not section.fragments:
-            del self._shared[network_id]
+            del self._common_sections[network_id]
         return change

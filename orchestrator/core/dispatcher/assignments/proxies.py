@@ -1,7 +1,7 @@
-"""Follows the proxy nodes and what they hold: settings, and the routes with their certificates, secrets and logins.
+"""Tracks the proxy nodes and what they hold: settings, and the routes with their certificates, secrets and logins.
 
-All proxy nodes hold the same, so each object is serialized once. Secrets go through `Needs`, because a task of the node
-may use them as well. A drained node stays a proxy node, because DNS still names it. Pure.
+All proxy nodes hold the same objects, so each is serialized once. Secrets are counted in `Needs`, because a task of the
+node may use them as well. A drained node stays a proxy node, because DNS still names it. Pure.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -57,28 +57,28 @@ class Proxies:
 
     def apply(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> dict[str, Fragments]:
         """Updates the state for the `touched` objects, which may have changed. Returns the changes for each node."""
-        for service_id in self._touched_services(snapshot, touched):
+        for service_id in self._affected_services(snapshot, touched):
             with self._guard(kinds.SERVICE, service_id):
-                self._follow_service(snapshot, service_id)
+                self._update_routes(snapshot, service_id)
         for key, _, _ in self._used.take_changes():
-            self._follow_secret(key)
+            self._update_secret_references(key)
         for id_ in touched.get(kinds.SITE_CERTIFICATE, ()):
             stored = snapshot.table(kinds.SITE_CERTIFICATE).get(id_)
-            self._put(
+            self._put_object(
                 SiteCertificate, id_, _without_renewal_state(stored) if stored is not None and stored.in_use else None
             )
         for id_ in _changed_login_sessions(snapshot, touched):
             login = None  # an outdated one could keep rights that its user has lost
             with self._guard(kinds.CREDENTIAL, id_):
                 login = proxy_login(snapshot, id_)
-            self._put(ProxyLogin, id_, login)
+            self._put_object(ProxyLogin, id_, login)
         cluster = snapshot.cluster or types.Cluster()
         if kinds.CLUSTER in touched or kinds.NODE in touched or kinds.SECRET in touched:
             with self._guard(kinds.CLUSTER, cluster.id):
                 self._election = election_of(snapshot)
-        is_selected = self._select(snapshot, cluster, touched.get(kinds.NODE, []))
-        settings = _settings(cluster, self._election, len(self._up))
-        self._put(ProxySettings, SETTINGS_ID, settings if self._routed else None)
+        is_selected = self._find_proxy_nodes(snapshot, cluster, touched.get(kinds.NODE, []))
+        settings = _proxy_settings(cluster, self._election, len(self._up))
+        self._put_object(ProxySettings, SETTINGS_ID, settings if self._routed else None)
 
         changes, self._changes = self._changes, {}
         sent = dict.fromkeys(self._nodes, changes) if changes else {}
@@ -93,7 +93,7 @@ class Proxies:
                 sent[node_id] = {key: wire.removal_fragment(key) for key in (*self._held.fragments, *changes)}
         return sent
 
-    def _select(self, snapshot: Snapshot, cluster: types.Cluster, node_ids: list[str]) -> dict[str, bool]:
+    def _find_proxy_nodes(self, snapshot: Snapshot, cluster: types.Cluster, node_ids: list[str]) -> dict[str, bool]:
         """Maps node ids to whether the node is a proxy node now.
 
         The result covers `node_ids`, or all nodes if the swarm's choice of proxies has changed.
@@ -108,7 +108,7 @@ class Proxies:
                 self._up.add(node.id)
         return is_selected
 
-    def _touched_services(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Collection[str]:
+    def _affected_services(self, snapshot: Snapshot, touched: Mapping[Kind[Any], list[str]]) -> Collection[str]:
         """The services that changed, or that got or lost a revision."""
         service_ids = dict.fromkeys(touched.get(kinds.SERVICE, ()))
         if service_ids or kinds.SECRET in touched:
@@ -122,27 +122,27 @@ class Proxies:
                 service_ids[self._service_of.pop(revision_id)] = None
         return service_ids
 
-    def _follow_service(self, snapshot: Snapshot, service_id: str) -> None:
+    def _update_routes(self, snapshot: Snapshot, service_id: str) -> None:
         service = console_service(snapshot) if service_id == CONSOLE_ID else snapshot.services.get(service_id)
         routed, clone, secrets = None, None, set()
         if service is not None and service.spec.routes and not service.removing:  # its domains are free already
             routed, clone = proxied_service(snapshot, service), clone_owning(snapshot, service.spec.name)
             self._service_of.update({each.id: service_id for each in snapshot.revisions.of_service(service_id)})
             secrets = {(kinds.SECRET, secret.id) for secret in route_secrets(routed.routes)}
-        self._put(RoutedService, service_id, routed)
+        self._put_object(RoutedService, service_id, routed)
         self._used.remove_references(service_id, list(self._used.needed_by(service_id)))
         self._used.add_references(service_id, secrets)
         (self._routed.discard if routed is None else self._routed.add)(service_id)
         (self._clones.add if clone else self._clones.discard)(service_id)
 
-    def _follow_secret(self, key: Key) -> None:
+    def _update_secret_references(self, key: Key) -> None:
         is_used = bool(self._used.nodes_needing(key))
         if is_used != (key in self._secrets):
             self._secrets ^= {key}
             for node_id in self._nodes:
                 (self._needs.add_references if is_used else self._needs.remove_references)(node_id, [key])
 
-    def _put(self, type_: Any, id_: str, message: Any) -> None:
+    def _put_object(self, type_: Any, id_: str, message: Any) -> None:
         """Adds or replaces an object that proxy nodes hold. None removes the object."""
         key = wire.other_key(type_, id_)
         change = self._held.put(key, wire.other_fragment(message, memory_only=True) if message is not None else None)
@@ -151,7 +151,7 @@ class Proxies:
 
 
 def proxied_service(snapshot: Snapshot, service: types.Service) -> RoutedService:
-    """A service with routes, as the proxies get it."""
+    """Builds the message that tells the proxies a service's routes. A clone's routes get its original's access rules."""
     revisions = snapshot.revisions.of_service(service.id)
     routed = routed_service(service, revisions, spec_with_served_routes(snapshot, service.spec).routes)
     if clone := clone_owning(snapshot, service.spec.name):
@@ -166,7 +166,7 @@ def _changed_login_sessions(snapshot: Snapshot, touched: Mapping[Kind[Any], list
         yield from (session.id for session in snapshot.table(kinds.CREDENTIAL) if session.site_cookies)
 
 
-def _settings(cluster: types.Cluster, election: Election | None, proxies: int) -> ProxySettings:
+def _proxy_settings(cluster: types.Cluster, election: Election | None, proxies: int) -> ProxySettings:
     thumbprint = cluster.site_keys.acme_thumbprint
     return ProxySettings(
         id=SETTINGS_ID, spec=cluster.spec.proxy, acme_thumbprint=thumbprint, election=election, proxies=proxies
@@ -174,7 +174,7 @@ def _settings(cluster: types.Cluster, election: Election | None, proxies: int) -
 
 
 def _without_renewal_state(certificate: SiteCertificate) -> SiteCertificate:
-    """The certificate without the state of its renewal, so that failed orders cause no messages."""
+    """The certificate without the state of its renewal, so that a failed renewal causes no message to the proxies."""
     return SiteCertificate(
         id=certificate.id,
         spec=SiteCertificateSpec(name=certificate.spec.name),

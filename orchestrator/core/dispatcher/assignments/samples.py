@@ -1,6 +1,7 @@
 """Decides which endpoints of large services each session of this manager gets.
 
 A *group* is the endpoints of one service on one network (see `networks`). A *reader* is an agent's session.
+An endpoint *serves* while its task may get new connections.
 
 A session gets the whole group if its agent wants it. Otherwise it gets a *sample*: its node's
 own endpoints and a few random serving ones of other nodes. So virtual IPs and published ports work before the agent
@@ -10,7 +11,7 @@ The first tasks that serve would be in all samples. So samples have one backend 
 they are drawn again whenever the number of serving tasks has multiplied.
 
 During a session, an agent loses an endpoint only together with a new store index. The agent's acknowledgement of this index
-then proves that it no longer uses the endpoint, which the watermark relies on. Pure.
+then proves that it no longer uses the endpoint, and a stopping task waits for that. Pure.
 """
 
 import random
@@ -66,12 +67,12 @@ class _GroupReaders:
         self.whole: set[SampleReader] = set()
         self.backends: dict[SampleReader, list[wire.Key]] = {}  # of the readers that have a sample
         self._rng = rng
-        self._holders: dict[wire.Key, list[SampleReader]] = {}  # the reverse of `backends`
+        self._readers_by_backend: dict[wire.Key, list[SampleReader]] = {}  # the reverse of `backends`
         self._short: dict[SampleReader, None] = {}  # readers with too few backends
         self._candidates: list[wire.Key] | None = None  # the serving endpoints
         self._drawn_from = 0  # number of serving endpoints when all samples were last drawn
         self._key = wire.Key(dispatcher.ASSIGNED_KIND_LARGE_SERVICE, group.name)
-        self._draw_again_if_grown(defaultdict(dict))
+        self._redraw_samples_if_grown(defaultdict(dict))
 
     def large_service_notice(self, reader: SampleReader) -> Fragments:
         """Builds the message that tells an agent that the service is large, and whether the agent has all endpoints."""
@@ -95,7 +96,7 @@ class _GroupReaders:
         self.whole.discard(reader)
         self._short.pop(reader, None)
         for key in self.backends.pop(reader, ()):
-            self._holders[key].remove(reader)
+            self._readers_by_backend[key].remove(reader)
 
     def remove_session(self, reader: SampleReader, change: GroupChange | None) -> Fragments:
         """Forgets a session, and returns the removals of all endpoints that it held before `change`."""
@@ -120,11 +121,11 @@ class _GroupReaders:
             for reader in readers.get(change.nodes[key], ()):
                 if reader in self.backends:
                     sent[reader][key] = fragment
-            for reader in self._holders.pop(key, ()):
+            for reader in self._readers_by_backend.pop(key, ()):
                 self.backends[reader].remove(key)
                 self._short[reader] = None
                 sent[reader][key] = wire.removal_fragment(key)
-        self._draw_again_if_grown(sent)
+        self._redraw_samples_if_grown(sent)
         if self.group.serving:
             for reader in list(self._short):
                 sent[reader].update(self._fill_sample(reader))
@@ -134,17 +135,18 @@ class _GroupReaders:
                 change.fragments if wants else self.remove_session(reader, change) | self.add_session(reader)
             )
 
-    def _draw_again_if_grown(self, sent: FragmentsByReader) -> None:
+    def _redraw_samples_if_grown(self, sent: FragmentsByReader) -> None:
         serving = len(self.group.serving)
         self._drawn_from = min(self._drawn_from, serving)
         if serving <= GROWTH * self._drawn_from or 2 * serving < self.group.size:
             return
-        self._drawn_from, self._holders, self._short = serving, {}, dict.fromkeys(self.backends)
+        self._drawn_from, self._readers_by_backend, self._short = serving, {}, dict.fromkeys(self.backends)
         for reader, backends in self.backends.items():
             sent[reader].update({key: wire.removal_fragment(key) for key in backends})
             backends.clear()
 
     def _fill_sample(self, reader: SampleReader) -> Fragments:
+        """Adds random serving endpoints of other nodes to the session's sample until it is full, and returns them."""
         group, backends, size = self.group, self.backends[reader], BACKENDS if self._drawn_from else 1
         if self._candidates is None:
             self._candidates = list(group.serving)
@@ -155,7 +157,7 @@ class _GroupReaders:
                 break
             if key not in backends and group.serving[key] != reader.node_id:
                 backends.append(key)
-                self._holders.setdefault(key, []).append(reader)
+                self._readers_by_backend.setdefault(key, []).append(reader)
                 added[key] = group.endpoints.fragments[key]
         if len(backends) < size:
             self._short[reader] = None
@@ -170,11 +172,11 @@ class Samples:
     A session gets updates from its call of `register_session` until `forget_session`.
     """
 
-    def __init__(self, contents: NetworkEndpoints, rng: random.Random) -> None:
-        self._contents = contents
+    def __init__(self, endpoints: NetworkEndpoints, rng: random.Random) -> None:
+        self._endpoints = endpoints
         self._rng = rng
         self._readers: dict[str, list[SampleReader]] = {}  # by node
-        self._audiences: dict[str, _GroupReaders] = {}  # by the name of the group
+        self._group_readers: dict[str, _GroupReaders] = {}  # by the name of the group
 
     def register_session(self, reader: SampleReader, network_ids: Iterable[str], held: Digests) -> list[bytes]:
         """Registers a session, and returns the endpoints of large services that it gets on these networks.
@@ -184,13 +186,16 @@ class Samples:
         self.forget_session(reader)
         self._readers.setdefault(reader.node_id, []).append(reader)
         fragments: list[bytes] = []
-        for group in chain.from_iterable(map(self._contents.large_groups, network_ids)):
-            audience = self._audience(group)
+        for group in chain.from_iterable(map(self._endpoints.large_groups, network_ids)):
+            group_readers = self._readers_of_group(group)
             if reader.wants(group):
-                audience.whole.add(reader)
-                fragments += [*group.endpoints.fragments_to_send(held), *audience.large_service_notice(reader).values()]
+                group_readers.whole.add(reader)
+                fragments += [
+                    *group.endpoints.fragments_to_send(held),
+                    *group_readers.large_service_notice(reader).values(),
+                ]
             else:
-                fragments += audience.add_session(reader).values()
+                fragments += group_readers.add_session(reader).values()
         return fragments
 
     def forget_session(self, reader: SampleReader) -> None:
@@ -199,8 +204,8 @@ class Samples:
             readers.remove(reader)
             if not readers:
                 del self._readers[reader.node_id]
-            for audience in self._audiences.values():
-                audience.forget_session(reader)
+            for group_readers in self._group_readers.values():
+                group_readers.forget_session(reader)
 
     def set_wanted_groups(self, reader: SampleReader, names: set[str]) -> Fragments:
         """Records the large services whose endpoints the session wants in full, and returns the newly wanted endpoints.
@@ -211,10 +216,10 @@ class Samples:
         reader.wanted = names
         fragments: Fragments = {}
         for name in names:
-            audience = self._audiences.get(name)
-            if audience is not None and reader in audience.backends:
-                audience.forget_session(reader)
-                fragments.update(audience.add_session(reader))
+            group_readers = self._group_readers.get(name)
+            if group_readers is not None and reader in group_readers.backends:
+                group_readers.forget_session(reader)
+                fragments.update(group_readers.add_session(reader))
         return fragments
 
     def updates_after_batch(
@@ -228,41 +233,41 @@ class Samples:
         `nodes_on` returns the nodes of a network after the batch.
         """
         sent: FragmentsByReader = defaultdict(dict)
-        moved = chain.from_iterable(map(self._contents.large_groups, {**moves.joined, **moves.left}))
+        moved = chain.from_iterable(map(self._endpoints.large_groups, {**moves.joined, **moves.left}))
         for group in dict.fromkeys((*changes, *moved)):
-            audience, change = self._audience(group), changes.get(group)
+            group_readers, change = self._readers_of_group(group), changes.get(group)
             joined, left = moves.joined.get(group.network_id, []), moves.left.get(group.network_id, [])
             if change is not None and change.was_empty:
                 joined, left = list(nodes_on(group.network_id)), []
             elif change is not None and not change.was_large:
-                self._keep_whole_group(audience, {*nodes_on(group.network_id), *left}.difference(joined), sent)
-            for reader in self._readers_on(left):
-                sent[reader].update(audience.remove_session(reader, change))
+                self._keep_whole_group(group_readers, {*nodes_on(group.network_id), *left}.difference(joined), sent)
+            for reader in self._readers_on_nodes(left):
+                sent[reader].update(group_readers.remove_session(reader, change))
             if not group.large:  # nodes that joined get the group with the network
-                for reader in (*audience.whole, *audience.backends):
-                    sent[reader].update(audience.remove_session(reader, change) | group.endpoints.fragments)
-                del self._audiences[group.name]
+                for reader in (*group_readers.whole, *group_readers.backends):
+                    sent[reader].update(group_readers.remove_session(reader, change) | group.endpoints.fragments)
+                del self._group_readers[group.name]
                 continue
             if change is not None:
-                audience.add_updates_for_change(change, self._readers, sent)
-            for reader in self._readers_on(joined):
-                sent[reader].update(audience.add_session(reader))
+                group_readers.add_updates_for_change(change, self._readers, sent)
+            for reader in self._readers_on_nodes(joined):
+                sent[reader].update(group_readers.add_session(reader))
         return {reader: fragments for reader, fragments in sent.items() if fragments}
 
-    def _keep_whole_group(self, audience: _GroupReaders, node_ids: Iterable[str], sent: FragmentsByReader) -> None:
+    def _keep_whole_group(self, group_readers: _GroupReaders, node_ids: Iterable[str], sent: FragmentsByReader) -> None:
         """Lets the sessions of these nodes keep all endpoints of a service that has just become large.
 
         The nodes may be using the service, so their agents must first check whether a sample is enough.
         """
-        for reader in self._readers_on(node_ids):
-            reader.wanted.add(audience.group.name)
-            audience.whole.add(reader)
-            sent[reader].update(audience.large_service_notice(reader))
+        for reader in self._readers_on_nodes(node_ids):
+            reader.wanted.add(group_readers.group.name)
+            group_readers.whole.add(reader)
+            sent[reader].update(group_readers.large_service_notice(reader))
 
-    def _readers_on(self, node_ids: Iterable[str]) -> list[SampleReader]:
+    def _readers_on_nodes(self, node_ids: Iterable[str]) -> list[SampleReader]:
         return [reader for node_id in node_ids for reader in self._readers.get(node_id, ())]
 
-    def _audience(self, group: NetworkGroup) -> _GroupReaders:
-        if group.name not in self._audiences:
-            self._audiences[group.name] = _GroupReaders(group, self._rng)
-        return self._audiences[group.name]
+    def _readers_of_group(self, group: NetworkGroup) -> _GroupReaders:
+        if group.name not in self._group_readers:
+            self._group_readers[group.name] = _GroupReaders(group, self._rng)
+        return self._group_readers[group.name]

@@ -1,6 +1,7 @@
-"""Sets of serialized objects that many nodes hold, called *sections*.
+"""Sets of serialized objects that many nodes hold, called *sections*. An example is the endpoints of one network. Pure.
 
-All sessions share a section's compressed form and its digest (see `assignment_digests`). Pure.
+All sessions share a section's compressed form and its digest. An agent that reconnects sends the digests of its sections,
+and does not get unchanged ones again (`swarm.rules.assignment_digests`). A *fragment* is one serialized object.
 """
 
 from collections.abc import Iterable, Mapping
@@ -51,7 +52,7 @@ class SharedSection:
         return self._packed
 
     def fragments_to_send_without(self, key: wire.Key, held: Digests) -> Iterable[bytes]:
-        """Like `fragments_to_send`, but without one object. Only one node gets this, so it is not compressed."""
+        """The section's serialized objects except `key`. Only one node gets these, so they are not compressed."""
         others = self.fragments.copy()
         others.pop(key, None)
         if self.name in held and held[self.name] == digest(others.values()):

@@ -1,11 +1,12 @@
-"""Follows the assigned tasks: what their nodes need for them, their endpoints, and the updates for their agents.
+"""Tracks the assigned tasks: what their nodes need for them, their endpoints, and the updates for their agents.
 
-Each task has a small record of what it added to the mirrors, so that a change can undo this. Most status reports
-change neither the task's phase nor anything that its agent gets, so they cause no further work. Pure.
+Each task has a small record of what it added to the assignments, so that a change can undo this. Most status reports
+change neither the task's *phase* (starting, serving, stopping) nor anything that its agent gets, so they cause no
+further work. Pure.
 
-The last task serves until it exits. Without another task, taking it out of the load balancing early would only refuse
-connections that it could still serve. If that task ignores its stop signal, the outage would include the whole grace
-period.
+A service's last task gets connections until it exits. Without another task, taking it out of the load balancing early would
+only refuse connections that it could still serve. If that task ignores its stop signal, the outage would include the whole
+grace period.
 """
 
 import sys
@@ -30,7 +31,7 @@ from orchestrator.core.store.task_table import TaskTable
 
 
 @acyclic
-class _Uses(NamedTuple):
+class _UsedObjects(NamedTuple):
     """The stored objects and the networks that a task uses. Tasks that use the same ones share one instance."""
 
     service_id: str
@@ -39,10 +40,10 @@ class _Uses(NamedTuple):
 
 
 @acyclic
-class _Record(NamedTuple):
+class _TaskRecord(NamedTuple):
     node_id: str
     phase: EndpointPhase
-    uses: _Uses
+    uses: _UsedObjects
 
 
 @acyclic
@@ -59,16 +60,16 @@ class _PhaseCounts:
 class TaskRecords:
     """Tracks the assigned tasks.
 
-    It registers the objects that they use in `needs`, and their endpoints in `contents`.
+    The objects that the tasks use are registered in `needs`, and their endpoints in `endpoints`.
     """
 
-    def __init__(self, needs: Needs, contents: NetworkEndpoints, ingress_id: str, faults: Faults) -> None:
+    def __init__(self, needs: Needs, endpoints: NetworkEndpoints, ingress_id: str, faults: Faults) -> None:
         self._faults = faults
-        self._again: set[str] = set()  # the tasks that the last batch set aside
+        self._to_retry: set[str] = set()  # the tasks whose update raised an error in the last batch
         self._needs = needs
-        self._contents = contents
+        self._endpoints = endpoints
         self._ingress_id = ingress_id
-        self._records: dict[str, _Record] = {}
+        self._records: dict[str, _TaskRecord] = {}
         self._before = TaskTable()  # the tasks that the records describe
         self._nodes_before = NodeTable()
         self._tallies: dict[str, _PhaseCounts] = {}  # by service
@@ -76,7 +77,7 @@ class TaskRecords:
         self._live_nodes: set[str] = set()
         self._suspect_nodes: set[str] = set()
         self._counted: dict[str, _PhaseCounts] = {}  # the tallies that this batch changed
-        self._uses: dict[tuple[object, ...], _Uses] = {}  # found in this batch
+        self._uses: dict[tuple[object, ...], _UsedObjects] = {}  # found in this batch
 
     @property
     def stopping_nodes(self) -> Collection[str]:
@@ -87,7 +88,7 @@ class TaskRecords:
     ) -> None:
         """Updates the records for these tasks and nodes, which may have changed. Adds the agents' updates to `diff`."""
         tasks = snapshot.tasks
-        self._again = {fault.id for fault in self._faults.found if fault.kind is kinds.TASK}
+        self._to_retry = {fault.id for fault in self._faults.found if fault.kind is kinds.TASK}
         for node_id in node_ids:
             node = snapshot.nodes.get(node_id)
             (self._live_nodes.add if _is_live(node) else self._live_nodes.discard)(node_id)
@@ -99,11 +100,11 @@ class TaskRecords:
             for task in tasks.on_node(node_id):
                 if task.id in self._records:
                     with self._faults.guard(STEP, kinds.TASK, task.id):
-                        self._apply(snapshot, task.id, task, diff)
+                        self._update_record(snapshot, task.id, task, diff)
                     self._put_endpoints(snapshot, task)  # a hostname may contain the node's
         for task_id in task_ids:
             with self._faults.guard(STEP, kinds.TASK, task_id):
-                self._apply(snapshot, task_id, tasks.get(task_id), diff)
+                self._update_record(snapshot, task_id, tasks.get(task_id), diff)
         self._update_leaving_endpoints(snapshot)
         self._before, self._nodes_before = tasks, snapshot.nodes
         if diff is not None:
@@ -111,9 +112,9 @@ class TaskRecords:
             diff.begin_serving = {key: id_ for key, id_ in diff.begin_serving.items() if self._tallies[id_].starting}
 
     def _update_leaving_endpoints(self, snapshot: Snapshot) -> None:
-        """Decides whether the tasks that are stopping, or on a suspect node, keep getting connections.
+        """Decides whether the tasks that are stopping, or on an unfit or silent node, keep getting connections.
 
-        They do if no other task of their service serves and another one is on its way.
+        They keep getting them if no other task of their service can take connections, and another one is on its way.
         """
         for service_id, tally in self._counted.items():
             serve_on = tally.coming > 0 and tally.serving == 0
@@ -125,7 +126,9 @@ class TaskRecords:
                 del self._tallies[service_id]
         self._counted, self._uses = {}, {}
 
-    def _apply(self, snapshot: Snapshot, task_id: str, task: types.Task | None, diff: AssignmentDiff | None) -> None:
+    def _update_record(
+        self, snapshot: Snapshot, task_id: str, task: types.Task | None, diff: AssignmentDiff | None
+    ) -> None:
         old = self._records.get(task_id)
         node_id = task.node_id if task is not None else ""
         is_live, is_suspect = node_id in self._live_nodes, node_id in self._suspect_nodes
@@ -133,52 +136,52 @@ class TaskRecords:
             phase_of(task, node_is_live=is_live, node_is_suspect=is_suspect) if task is not None and node_id else None
         )
         if old is not None and (phase is None or node_id != old.node_id):
-            self._remove(task_id, old, diff)
+            self._remove_record(task_id, old, diff)
             old = None
         if task is None or phase is None:
             return
-        if old is None or task_id in self._again or _concerns_agent(self._before[task_id], task, phase):
-            new = _Record(sys.intern(node_id), phase, self._uses_of(snapshot, task, phase))
+        if old is None or task_id in self._to_retry or _must_send_to_agent(self._before[task_id], task, phase):
+            new = _TaskRecord(sys.intern(node_id), phase, self._objects_used_by(snapshot, task, phase))
             if diff is not None:
                 diff.nodes.setdefault(node_id, {})[wire.task_key(task_id)] = wire.task_fragment(task)
                 if not task.opens_slot:
                     diff.replacing.add(node_id)
         elif old.phase != phase:
-            new = _Record(old.node_id, phase, old.uses)
+            new = _TaskRecord(old.node_id, phase, old.uses)
         else:
             return
-        self._replace(task_id, old, new)
+        self._replace_record(task_id, old, new)
         if new.uses.networks:
             self._put_endpoints(snapshot, task)
             if diff is not None and old is not None and phase.serving:
                 for network_id in old.uses.networks:
                     diff.begin_serving[wire.endpoint_key(network_id, task_id)] = new.uses.service_id
 
-    def _replace(self, task_id: str, old: _Record | None, new: _Record) -> None:
+    def _replace_record(self, task_id: str, old: _TaskRecord | None, new: _TaskRecord) -> None:
         self._records[task_id] = new
         if old is None or old.uses is not new.uses:
             self._needs.add_references(new.node_id, new.uses.needs)
             if old is not None:
-                self._release(task_id, old, kept=new.uses.networks)
+                self._release_used_objects(task_id, old, kept=new.uses.networks)
         if old is not None:
-            self._count(task_id, old, -1)
-        self._count(task_id, new, 1)
+            self._count_phase(task_id, old, -1)
+        self._count_phase(task_id, new, 1)
 
-    def _remove(self, task_id: str, old: _Record, diff: AssignmentDiff | None) -> None:
+    def _remove_record(self, task_id: str, old: _TaskRecord, diff: AssignmentDiff | None) -> None:
         del self._records[task_id]
-        self._release(task_id, old, kept=())
-        self._count(task_id, old, -1)
+        self._release_used_objects(task_id, old, kept=())
+        self._count_phase(task_id, old, -1)
         if diff is not None:
             key = wire.task_key(task_id)
             diff.nodes.setdefault(old.node_id, {})[key] = wire.removal_fragment(key)
 
-    def _release(self, task_id: str, old: _Record, *, kept: tuple[str, ...]) -> None:
+    def _release_used_objects(self, task_id: str, old: _TaskRecord, *, kept: tuple[str, ...]) -> None:
         self._needs.remove_references(old.node_id, old.uses.needs)
         for network_id in old.uses.networks:
             if network_id not in kept:
-                self._contents.remove_endpoint(network_id, old.uses.service_id, task_id, old.node_id)
+                self._endpoints.remove_endpoint(network_id, old.uses.service_id, task_id, old.node_id)
 
-    def _count(self, task_id: str, record: _Record, step: int) -> None:
+    def _count_phase(self, task_id: str, record: _TaskRecord, step: int) -> None:
         node_id, phase, (service_id, _, _) = record
         tally = self._counted.get(service_id)
         if tally is None:
@@ -209,9 +212,9 @@ class TaskRecords:
                     endpoint.leaving = serving and record.phase.stopping
                 elif tally.is_starting and node is not None and is_silent(node):
                     endpoint.serving = False
-                self._contents.put_endpoint(endpoint, record.node_id, named=named)
+                self._endpoints.put_endpoint(endpoint, record.node_id, named=named)
 
-    def _uses_of(self, snapshot: Snapshot, task: types.Task, phase: EndpointPhase) -> _Uses:
+    def _objects_used_by(self, snapshot: Snapshot, task: types.Task, phase: EndpointPhase) -> _UsedObjects:
         """The objects that the task needs on its node. After the task has ended, only its revision stays on the node."""
         service_id, revision_id, attachments = task.service_id, task.revision_id, task.attachments
         networks = tuple([one.network_id for one in attachments[:]]) if attachments and phase.placed else ()
@@ -221,11 +224,11 @@ class TaskRecords:
             needs: list[Key] = [(kinds.REVISION, revision_id)] if revision_id else []
             if phase.placed:
                 needs += [(kinds.SERVICE_LOGINS, service_id), *((kinds.NETWORK, id_) for id_ in networks)]
-            uses = _Uses(service_id, tuple(needs), networks)  # enough to keep it running
+            uses = _UsedObjects(service_id, tuple(needs), networks)  # enough to keep it running
             with self._faults.guard(STEP, kinds.TASK, task.id):
                 revision = snapshot.revisions.get(revision_id) if phase.placed else None
                 needs += kinds.keys_used_by_task(revision.spec.task) if revision is not None else ()
-                uses = self._uses[key] = _intern_uses(uses._replace(needs=tuple(needs)))
+                uses = self._uses[key] = _intern_used_objects(uses._replace(needs=tuple(needs)))
         return uses
 
 
@@ -234,6 +237,7 @@ def _is_live(node: types.Node | None) -> bool:
 
 
 def _is_suspect(node: types.Node | None) -> bool:
+    """Whether the node is down only because it is unfit or sends no heartbeats, so that its tasks may still run."""
     return node is not None and (is_out_of_service(node) or is_silent(node))
 
 
@@ -244,16 +248,16 @@ def _node_facts_for_tasks(node: types.Node | None) -> object:
 
 
 @lru_cache(maxsize=4096)
-def _intern_uses(uses: _Uses) -> _Uses:
+def _intern_used_objects(uses: _UsedObjects) -> _UsedObjects:
     """Returns the same object for equal values, also across batches."""
     return uses
 
 
-def _concerns_agent(old: types.Task, new: types.Task, phase: EndpointPhase) -> bool:
-    """Whether a change of a task is sent to its agent. `phase` is the new one.
+def _must_send_to_agent(old: types.Task, new: types.Task, phase: EndpointPhase) -> bool:
+    """Whether the task's agent must be told of the change from `old` to `new`. `phase` is that of `new`.
 
-    The version is left out, and so is the status, because the agent reports it. The end of a task is included: another
-    component may have written it, and the task's ports are then free.
+    A new version or status alone is not sent, because the agent reports the status itself. The end of a task is sent:
+    another component may have written it, and the task's ports are then free.
     """
     if not phase.placed and old.status.state != new.status.state:
         return True

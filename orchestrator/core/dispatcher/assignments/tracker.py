@@ -1,24 +1,24 @@
 """Computes what each node must hold, and what changes for it when the store changes.
 
-A node's *mirror* contains:
+A node's *assignments* are:
 
 * the node's tasks that are not removed yet, and the objects that they need (`task_records`), for example revisions and
   networks;
 * the networks of the node's standalone containers;
-* the volumes that have their primary or a copy on the node (`volumes`);
+* the volumes whose primary node it is, or of which it has a copy (`volumes`);
 * the swarm's own images that the node keeps;
-* the names of the images that it needs if one of its copies takes over (`failover_images`);
+* the names of the images that it needs after a failover to one of these copies (`failover_images`);
 * on proxy nodes, the routes with their certificates and secrets (`proxies`);
 * the ingress network;
 * all endpoints and services on these networks, but only `samples` of large services;
 * every other node, as a peer;
-* the mesh, if the swarm has one.
+* the settings of the WireGuard mesh, if the swarm has one.
 
-`AssignmentTracker` keeps the mirrors of the whole cluster. It serializes each endpoint, service and peer once, and all sessions
-share the bytes. `AssignmentTracker.apply` turns a batch of store events into one `AssignmentDiff`, and each session picks its parts.
+`AssignmentTracker` keeps the assignments of the whole swarm. It serializes each endpoint, service and peer once, and all
+sessions share the bytes. `apply` turns a batch of store events into one `AssignmentDiff`, and each session picks its parts.
 So a change costs in proportion to the number of nodes that it affects.
 
-If deriving something from an object raises, the nodes keep what they had of it (`Faults`). They always get their tasks.
+If an object causes an exception, the nodes keep its previous version (`Faults`). They always get their tasks.
 
 This module does no I/O. Each manager process has one instance, which the dispatcher updates.
 """
@@ -56,10 +56,7 @@ from orchestrator.core.store.faults import STRICT, Faults
 
 
 class AssignmentTracker:
-    """The assignments of all nodes at one snapshot.
-
-    A node's *mirror* is the set of objects that its agent must hold.
-    """
+    """Keeps each node's assignments, the objects that its agent must hold, in step with the store."""
 
     def __init__(
         self, snapshot: Snapshot, threshold: Threshold | None = None, seed: str = "", faults: Faults = STRICT
@@ -75,12 +72,12 @@ class AssignmentTracker:
         return self.snapshot.index
 
     def _rebuild(self, snapshot: Snapshot) -> None:
-        self.snapshot, self._is_whole = snapshot, False
-        self._ingress_id, self._default_id = _special_networks(snapshot)
+        self.snapshot, self._is_consistent = snapshot, False
+        self._ingress_id, self._default_id = _ingress_and_default_ids(snapshot)
         self._needs = Needs()
-        self._contents = NetworkEndpoints()
-        self.samples = Samples(self._contents, self._rng)
-        self._tasks = TaskRecords(self._needs, self._contents, self._ingress_id, self._faults)
+        self._endpoints = NetworkEndpoints()
+        self.samples = Samples(self._endpoints, self._rng)
+        self._tasks = TaskRecords(self._needs, self._endpoints, self._ingress_id, self._faults)
         self._proxies = Proxies(self._needs, self._faults)
         self._service_networks: dict[str, tuple[str, ...]] = {}
         self._peers: dict[str, SharedSection] = {}  # by name
@@ -100,49 +97,56 @@ class AssignmentTracker:
             kinds.CLUSTER,
             kinds.CREDENTIAL,
         ]
-        self._follow({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
+        self._update_changed_objects({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
         self._needs.take_changes()
-        self._contents.take_changes(self._large_size)
-        self._end_round()
+        self._endpoints.take_changes(self._size_if_large)
+        self._finish_batch()
 
-    def _end_round(self) -> None:
+    def _finish_batch(self) -> None:
         self._faults.end_round()
-        self._is_whole = True
+        self._is_consistent = True
 
-    def _large_size(self, group: NetworkGroup) -> int:
+    def _size_if_large(self, group: NetworkGroup) -> int:
         with self._guard(kinds.SERVICE, group.service_id):
             return self._threshold.large_size(self.snapshot, group)
         return group.size
 
     def apply(self, snapshot: Snapshot, keys: Collection[Key] | None) -> AssignmentDiff | None:
-        """Updates the mirrors to `snapshot`. `keys` names the objects that may have changed, or is None if events were
-        lost.
+        """Updates the assignments to `snapshot`, and returns how they changed.
 
-        Returns None if the mirrors were rebuilt. Every session then needs its complete mirror.
+        `keys` names the objects that may have changed, or is None if events were lost. The result is None if everything was
+        computed anew. Every session then needs all its assignments again.
         """
         touched: dict[Kind[Any], list[str]] = {}
         again = [(fault.kind, fault.id) for fault in self._faults.found if fault.kind]
         for kind, id_ in dict.fromkeys([*(keys or ()), *again]):
             touched.setdefault(kind, []).append(id_)
         special = self._ingress_id, self._default_id
-        if keys is None or not self._is_whole or (kinds.NETWORK in touched and _special_networks(snapshot) != special):
-            if snapshot is not self.snapshot or not self._is_whole:
+        if (
+            keys is None
+            or not self._is_consistent
+            or (kinds.NETWORK in touched and _ingress_and_default_ids(snapshot) != special)
+        ):
+            if snapshot is not self.snapshot or not self._is_consistent:
                 self._rebuild(snapshot)
             return None
-        self.snapshot, self._is_whole = snapshot, False  # an exception outside of the guards leaves them half updated
+        self.snapshot, self._is_consistent = (
+            snapshot,
+            False,
+        )  # an exception outside of the guards leaves them half updated
         diff = AssignmentDiff(snapshot.index)
         for kind, ids in touched.items():
             if kind.named_by is not None or kind in (kinds.SERVICE_LOGINS, kinds.IMAGE):
                 for id_ in ids:
                     self._send_object((kind, id_), diff)
-        self._follow(touched, diff)
+        self._update_changed_objects(touched, diff)
         if kinds.CLUSTER in touched:
-            self._follow_mesh(diff)
-        diff.networks, large = self._contents.take_changes(self._large_size)
+            self._update_mesh(diff)
+        diff.networks, large = self._endpoints.take_changes(self._size_if_large)
         self._send_networks(touched.get(kinds.NETWORK, ()), diff)
-        moves = self._send_needs(diff)
+        moves = self._send_needed_objects(diff)
         self._send_samples(large, moves, diff)
-        self._end_round()
+        self._finish_batch()
         return diff
 
     # ----------------------------------------------------------------------------------------- queries of a session
@@ -150,16 +154,16 @@ class AssignmentTracker:
     def all_assignments_of(
         self, node_id: str, held: Digests | None = None, reader: SampleReader | None = None
     ) -> list[bytes]:
-        """All assignments of the node, serialized. `held` has the digests of the sections that its agent has already.
+        """All assignments of the node, serialized. `held` has the digests of what its agent holds already.
 
-        The endpoints of large services are included only if a `reader` is given. Later diffs then have that reader's
-        changes, until `samples` forgets it.
+        The endpoints of large services are included only if a session is given as `reader`. Later diffs then have that
+        session's changes, until `samples` forgets it.
         """
         network_ids, held = sorted(self.networks_of(node_id)), held or {}
         fragments = self.samples.register_session(reader, network_ids, held) if reader is not None else []
         for network_id in network_ids:
             fragments.append(fragment_of(self.snapshot, (kinds.NETWORK, network_id)))
-            fragments += self._contents.common_section(network_id).fragments_to_send(held)
+            fragments += self._endpoints.common_section(network_id).fragments_to_send(held)
         own = peer_section(node_id)
         for name, peers in self._peers.items():
             fragments += (
@@ -171,7 +175,7 @@ class AssignmentTracker:
             fragments.append(self._mesh)
         for key in self._needs.needed_by(node_id):
             if key[0] is not kinds.NETWORK:
-                fragments += self._content(key).values()
+                fragments += self._serialize_object(key).values()
         fragments += self._proxies.assignments_of(node_id)
         fragments += self._failover_nodes.assignments_of(node_id)
         fragments += [wire.task_fragment(task) for task in self.snapshot.tasks.on_node(node_id) if is_assigned(task)]
@@ -194,29 +198,29 @@ class AssignmentTracker:
 
     # ------------------------------------------------------------------------------------------ following the store
 
-    def _follow(self, touched: Mapping[Kind[Any], list[str]], diff: AssignmentDiff | None) -> None:
+    def _update_changed_objects(self, touched: Mapping[Kind[Any], list[str]], diff: AssignmentDiff | None) -> None:
         node_ids = touched.get(kinds.NODE, ())
         for node_id in node_ids:
             with self._guard(kinds.NODE, node_id):
-                self._follow_peer(node_id, diff)
-                self._follow_attachments(node_id)
-        self._follow_volumes(touched.get(kinds.VOLUME, ()), node_ids)
+                self._update_peer(node_id, diff)
+                self._update_standalone_containers(node_id)
+        self._update_volume_nodes(touched.get(kinds.VOLUME, ()), node_ids)
         for digest in touched.get(kinds.IMAGE, ()):
             with self._guard(kinds.IMAGE, digest):
-                self._follow_image(digest)
+                self._update_image_holders(digest)
         for service_id in touched.get(kinds.SERVICE, ()):
             with self._guard(kinds.SERVICE, service_id):
-                self._follow_service(service_id)
+                self._update_service_endpoints(service_id)
         self._tasks.apply(self.snapshot, touched.get(kinds.TASK, ()), node_ids, diff)
         for node_id, fragments in self._proxies.apply(self.snapshot, touched).items():
             if diff is not None:
-                _send(fragments, [node_id], diff)
+                _add_to_diff(fragments, [node_id], diff)
                 diff.proxies.update([node_id] if fragments else ())
         for node_id, fragments in self._failover_nodes.apply(self.snapshot, touched).items():
             if diff is not None:
-                _send(fragments, [node_id], diff)
+                _add_to_diff(fragments, [node_id], diff)
 
-    def _follow_peer(self, node_id: str, diff: AssignmentDiff | None) -> None:
+    def _update_peer(self, node_id: str, diff: AssignmentDiff | None) -> None:
         node = self.snapshot.nodes.get(node_id)
         peer = peer_of(node) if node is not None else None
         fragment = wire.change_fragment(dispatcher.AssignedObject(peer=peer)) if peer is not None else None
@@ -225,30 +229,30 @@ class AssignmentTracker:
         if change is not None and diff is not None:
             diff.all_nodes[key] = change
 
-    def _follow_mesh(self, diff: AssignmentDiff) -> None:
+    def _update_mesh(self, diff: AssignmentDiff) -> None:
         before, self._mesh = self._mesh, wire.mesh_fragment(self.snapshot.cluster)
         if self._mesh != before:
             diff.all_nodes[wire.MESH] = self._mesh or wire.removal_fragment(wire.MESH)
             diff.all_must_acknowledge = True  # so it does not wait behind a large deployment
 
-    def _follow_attachments(self, node_id: str) -> None:
+    def _update_standalone_containers(self, node_id: str) -> None:
         """Updates the standalone containers of this node. The node needs their networks."""
         node = self.snapshot.nodes.get(node_id)
         found = {(one.network_id, one.task_id): (one, name) for one, name in attached_containers(node)} if node else {}
         before, after = self._attachments.pop(node_id, frozenset()), frozenset(found)
         for network_id, container_id in sorted(before - after):
-            self._contents.remove_endpoint(network_id, container_id, container_id, node_id)
-            self._contents.put_service(network_id, container_id, None)
+            self._endpoints.remove_endpoint(network_id, container_id, container_id, node_id)
+            self._endpoints.put_service(network_id, container_id, None)
         for (network_id, container_id), (endpoint, name) in found.items():
-            self._contents.put_endpoint(endpoint, node_id, named=True)
-            self._contents.put_service(network_id, container_id, name)
+            self._endpoints.put_endpoint(endpoint, node_id, named=True)
+            self._endpoints.put_service(network_id, container_id, name)
         if after:
             self._attachments[node_id] = after
         self._needs.add_references(node_id, [(kinds.NETWORK, network_id) for network_id, _ in after - before])
         self._needs.remove_references(node_id, [(kinds.NETWORK, network_id) for network_id, _ in before - after])
 
-    def _follow_volumes(self, volume_ids: Iterable[str], node_ids: Iterable[str]) -> None:
-        """Updates which nodes need the given volumes and those that the given nodes report."""
+    def _update_volume_nodes(self, volume_ids: Iterable[str], node_ids: Iterable[str]) -> None:
+        """Updates which nodes must know the changed volumes, and the volumes that the changed nodes report."""
         for volume_id, (before, after) in self._volume_places.update_locations(
             self.snapshot, volume_ids, node_ids
         ).items():
@@ -257,7 +261,7 @@ class AssignmentTracker:
             for node_id in after - before:
                 self._needs.add_references(node_id, [(kinds.VOLUME, volume_id)])
 
-    def _follow_image(self, digest: str) -> None:
+    def _update_image_holders(self, digest: str) -> None:
         image = self.snapshot.table(kinds.IMAGE).get(digest)
         before = self._image_holders.pop(digest, set())
         after = {holder.node_id for variant in image.variants for holder in variant.holders} if image else set()
@@ -268,7 +272,7 @@ class AssignmentTracker:
         for node_id in after - before:
             self._needs.add_references(node_id, [(kinds.IMAGE, digest)])
 
-    def _follow_service(self, service_id: str) -> None:
+    def _update_service_endpoints(self, service_id: str) -> None:
         service = self.snapshot.services.get(service_id)
         found = (
             {one.network_id: one for one in service_endpoints_of(service, self._ingress_id, self._default_id)}
@@ -276,7 +280,7 @@ class AssignmentTracker:
             else {}
         )
         for network_id in {*self._service_networks.pop(service_id, ()), *found}:
-            self._contents.put_service(network_id, service_id, found.get(network_id))
+            self._endpoints.put_service(network_id, service_id, found.get(network_id))
         if found:
             self._service_networks[service_id] = tuple(found)
 
@@ -286,7 +290,7 @@ class AssignmentTracker:
         """Sends a changed or removed object to the nodes that hold it."""
         holders = self._needs.nodes_needing(key)
         if holders:
-            _send({wire_key(key): fragment_of(self.snapshot, key)}, holders, diff)
+            _add_to_diff({wire_key(key): fragment_of(self.snapshot, key)}, holders, diff)
 
     def _send_networks(self, changed_ids: Iterable[str], diff: AssignmentDiff) -> None:
         for network_id in changed_ids:
@@ -302,19 +306,19 @@ class AssignmentTracker:
     def _send_samples(
         self, large: Mapping[NetworkGroup, GroupChange], moves: NetworkJoinsAndLeaves, diff: AssignmentDiff
     ) -> None:
-        diff.readers, diff.sampled = self.samples.updates_after_batch(large, moves, self._nodes_on), bool(large)
+        diff.readers, diff.sampled = self.samples.updates_after_batch(large, moves, self._nodes_on_network), bool(large)
         for network_id in {group.network_id for group, change in large.items() if change.withdraws}:
             if network_id == self._ingress_id:
                 diff.all_must_acknowledge = True
             else:
-                diff.network_nodes[network_id] = set(self._nodes_on(network_id))
+                diff.network_nodes[network_id] = set(self._nodes_on_network(network_id))
 
-    def _nodes_on(self, network_id: str) -> Collection[str]:
+    def _nodes_on_network(self, network_id: str) -> Collection[str]:
         if network_id == self._ingress_id:
             return list(self.snapshot.nodes.ids())
         return self._needs.nodes_needing((kinds.NETWORK, network_id))
 
-    def _send_needs(self, diff: AssignmentDiff) -> NetworkJoinsAndLeaves:
+    def _send_needed_objects(self, diff: AssignmentDiff) -> NetworkJoinsAndLeaves:
         """Sends each node the objects that it now needs, and removes those that it no longer needs.
 
         A network is added and removed together with its endpoints and services.
@@ -324,17 +328,17 @@ class AssignmentTracker:
             if key == (kinds.NETWORK, self._ingress_id) or not (began or ceased):
                 continue
             is_network = key[0] is kinds.NETWORK
-            content = self._content(key)
-            _send(content, began, diff)
+            content = self._serialize_object(key)
+            _add_to_diff(content, began, diff)
             if is_network:
                 diff.joined.update(began)
                 moves.joined[key[1]], moves.left[key[1]] = began, ceased
             if ceased:
                 changed = diff.networks.get(key[1], ()) if is_network else ()
-                _send({gone: wire.removal_fragment(gone) for gone in (*content, *changed)}, ceased, diff)
+                _add_to_diff({gone: wire.removal_fragment(gone) for gone in (*content, *changed)}, ceased, diff)
         return moves
 
-    def _content(self, key: Key) -> Fragments:
+    def _serialize_object(self, key: Key) -> Fragments:
         """The serialized object and, for a network, its endpoints and services.
 
         The result is empty for registry credentials that do not exist, because most services have none.
@@ -343,18 +347,18 @@ class AssignmentTracker:
             return {}
         content = {wire_key(key): fragment_of(self.snapshot, key)}
         if key[0] is kinds.NETWORK:
-            content.update(self._contents.common_section(key[1]).fragments)
+            content.update(self._endpoints.common_section(key[1]).fragments)
         return content
 
 
-def _send(fragments: Fragments, node_ids: Iterable[str], diff: AssignmentDiff) -> None:
+def _add_to_diff(fragments: Fragments, node_ids: Iterable[str], diff: AssignmentDiff) -> None:
     if not fragments:
         return
     for node_id in node_ids:
         diff.nodes.setdefault(node_id, {}).update(fragments)
 
 
-def _special_networks(snapshot: Snapshot) -> tuple[str, str]:
+def _ingress_and_default_ids(snapshot: Snapshot) -> tuple[str, str]:
     """The ids of the ingress network and the default network. An id is empty if the network does not exist."""
     ingress, default = snapshot.networks.ingress(), snapshot.networks.by_name(DEFAULT_NETWORK)
     return ingress.id if ingress is not None else "", default.id if default is not None else ""

@@ -1,7 +1,7 @@
 """Finds the nodes that must know a volume without running a task that uses it.
 
-These are its primary node, the node that it moves to, the nodes with copies, and every node that reports contents of it.
-The last ones learn that their contents are outdated, or that the volume allows a single writer.
+These are its *primary node*, whose files are in use, the node that it moves to, the nodes with copies, and every node that
+reports files of it. The last ones learn that their files are outdated, or that the volume allows a single writer.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,12 +16,12 @@ from orchestrator.core.store.tables import reported_volumes
 
 
 class VolumeLocations:
-    """The nodes of each volume, by volume id. Keep it up to date with `update_locations`."""
+    """Tracks which nodes must know each volume. Keep it up to date with `update_locations`."""
 
     def __init__(self, faults: Faults) -> None:
         self._faults = faults
         self._reported: dict[str, frozenset[str]] = {}  # node → the names of the volumes that it reports
-        self._holders: dict[str, set[str]] = {}  # name → the nodes that report it
+        self._reporting_nodes: dict[str, set[str]] = {}  # name → the nodes that report it
         self._locations: dict[str, frozenset[str]] = {}  # volume → nodes
 
     def update_locations(
@@ -33,38 +33,38 @@ class VolumeLocations:
         """
         volumes = set(volume_ids)
         for node_id in node_ids:
-            for name in self._observe_node(snapshot.nodes.get(node_id), node_id):
+            for name in self._update_reported_volumes(snapshot.nodes.get(node_id), node_id):
                 volumes.update(volume.id for volume in snapshot.table(kinds.VOLUME).named(name))
         changed = {}
         for volume_id in sorted(volumes):
             volume = snapshot.table(kinds.VOLUME).get(volume_id)
             before = after = self._locations.pop(volume_id, frozenset())
             with self._faults.guard(STEP, kinds.VOLUME, volume_id):
-                after = self._nodes_of(volume) if volume is not None else frozenset()
+                after = self._nodes_that_must_know(volume) if volume is not None else frozenset()
             if after:
                 self._locations[volume_id] = after
             if before != after:
                 changed[volume_id] = before, after
         return changed
 
-    def _observe_node(self, node: types.Node | None, node_id: str) -> frozenset[str]:
+    def _update_reported_volumes(self, node: types.Node | None, node_id: str) -> frozenset[str]:
         """Returns the names of the volumes that the node reports now and did not before, or the reverse."""
         before = self._reported.pop(node_id, frozenset())
         after = frozenset(reported_volumes(node)) if node is not None else frozenset()
         if after:
             self._reported[node_id] = after
         for name in before - after:
-            self._holders[name].discard(node_id)
-            if not self._holders[name]:
-                del self._holders[name]
+            self._reporting_nodes[name].discard(node_id)
+            if not self._reporting_nodes[name]:
+                del self._reporting_nodes[name]
         for name in after - before:
-            self._holders.setdefault(name, set()).add(node_id)
+            self._reporting_nodes.setdefault(name, set()).add(node_id)
         return before ^ after
 
-    def _nodes_of(self, volume: types.Volume) -> frozenset[str]:
+    def _nodes_that_must_know(self, volume: types.Volume) -> frozenset[str]:
         if not volume.HasField("home") and not is_single_writer(volume.spec):
             return frozenset()
         if volume.HasField("namesake"):
             return frozenset({volume.namesake.source_node_id, volume.home.node_id, volume.home.next_node_id}) - {""}
         nodes = {volume.home.node_id, volume.home.next_node_id, *(copy.node_id for copy in volume.copies)}
-        return frozenset(nodes | self._holders.get(volume.spec.name, set())) - {""}
+        return frozenset(nodes | self._reporting_nodes.get(volume.spec.name, set())) - {""}

@@ -34,7 +34,7 @@ _ASSIGNMENTS_TAG = b"\x12"  # ManagerMessage.assignments = 2, length-delimited
 
 @acyclic
 class Key(NamedTuple):
-    """The kind and id of an object in a node's mirror. The id of an endpoint is `NETWORK/TASK`."""
+    """The kind and id of an object in a node's assignments. The id of an endpoint is `NETWORK/TASK`."""
 
     kind: int
     key: str
@@ -70,12 +70,13 @@ def peer_key(node_id: str) -> Key:
 
 
 def other_key(type_: type[Message], id_: str) -> Key:
+    """The key of an object whose type has no field of its own in `AssignedObject`."""
     return Key(dispatcher.ASSIGNED_KIND_OTHER, f"{type_.DESCRIPTOR.full_name}/{id_}")
 
 
 def change_fragment(object_: dispatcher.AssignedObject) -> bytes:
-    """The fragment for a new or changed object."""
-    return _field(_CHANGE_TAG, object_.SerializeToString())
+    """Serializes a new or changed object as one field of an `Assignments` message."""
+    return _encode_field(_CHANGE_TAG, object_.SerializeToString())
 
 
 def other_fragment(message: Message, *, memory_only: bool) -> bytes:
@@ -85,7 +86,7 @@ def other_fragment(message: Message, *, memory_only: bool) -> bytes:
 
 def task_fragment(task: types.Task) -> bytes:
     """Serializes a new or changed task, without the copy that an `AssignedObject` would need."""
-    return _field(_CHANGE_TAG, _field(_TASK_TAG, task.SerializeToString()))
+    return _encode_field(_CHANGE_TAG, _encode_field(_TASK_TAG, task.SerializeToString()))
 
 
 def mesh_fragment(cluster: types.Cluster | None) -> bytes | None:
@@ -99,36 +100,39 @@ def mesh_fragment(cluster: types.Cluster | None) -> bytes | None:
 
 def endpoint_fragment(endpoint: dispatcher.Endpoint) -> bytes:
     """Serializes a new or changed endpoint, without the copy that an `AssignedObject` would need."""
-    return _field(_CHANGE_TAG, _field(_ENDPOINT_TAG, endpoint.SerializeToString()))
+    return _encode_field(_CHANGE_TAG, _encode_field(_ENDPOINT_TAG, endpoint.SerializeToString()))
 
 
 @lru_cache(maxsize=1024)
 def kept_section_fragment(section: str) -> bytes:
     """The fragment that tells a node to keep a section (a named set of objects) that it holds already."""
-    return _field(_KEPT_TAG, section.encode())
+    return _encode_field(_KEPT_TAG, section.encode())
 
 
 def compress_fragments(fragments: Iterable[bytes]) -> list[bytes]:
     """Compresses the fragments of changed objects into few fragments."""
-    return [_field(_PACKED_TAG, zlib.compress(b"".join(chunk), 1)) for chunk in _chunks(fragments, CHUNK_BYTES)]
+    return [
+        _encode_field(_PACKED_TAG, zlib.compress(b"".join(chunk), 1))
+        for chunk in _split_by_size(fragments, CHUNK_BYTES)
+    ]
 
 
 def removal_fragment(key: Key) -> bytes:
-    """The fragment for an object that the node must remove."""
+    """Serializes the instruction to remove an object, as one field of an `Assignments` message."""
     body = dispatcher.AssignedKey(kind=dispatcher.AssignedKind.ValueType(key.kind), key=key.key).SerializeToString()
-    return _field(_REMOVAL_TAG, body)
+    return _encode_field(_REMOVAL_TAG, body)
 
 
 def messages(
     fragments: Iterable[bytes], *, epoch: int, index: int, complete: bool, chunk_bytes: int = CHUNK_BYTES
 ) -> Iterator[bytes]:
     """The serialized `ManagerMessage`s that carry `fragments`. There is always at least one."""
-    chunks = _chunks(fragments, chunk_bytes)
+    chunks = _split_by_size(fragments, chunk_bytes)
     for chunk in chunks:
-        yield _message(chunk, epoch, index, complete, more=chunk is not chunks[-1])
+        yield _serialize_message(chunk, epoch, index, complete, more=chunk is not chunks[-1])
 
 
-def _chunks(fragments: Iterable[bytes], limit: int) -> list[list[bytes]]:
+def _split_by_size(fragments: Iterable[bytes], limit: int) -> list[list[bytes]]:
     whole = list(fragments)
     if sum(map(len, whole)) <= limit:
         return [whole]
@@ -143,17 +147,17 @@ def _chunks(fragments: Iterable[bytes], limit: int) -> list[list[bytes]]:
     return chunks
 
 
-def _message(fragments: list[bytes], epoch: int, index: int, complete: bool, *, more: bool) -> bytes:
+def _serialize_message(fragments: list[bytes], epoch: int, index: int, complete: bool, *, more: bool) -> bytes:
     header = dispatcher.Assignments(epoch=epoch, index=index, complete=complete, more=more).SerializeToString()
-    return _field(_ASSIGNMENTS_TAG, b"".join((header, *fragments)))
+    return _encode_field(_ASSIGNMENTS_TAG, b"".join((header, *fragments)))
 
 
-def _field(tag: bytes, body: bytes) -> bytes:
-    return tag + _varint(len(body)) + body
+def _encode_field(tag: bytes, body: bytes) -> bytes:
+    return tag + _encode_varint(len(body)) + body
 
 
 @lru_cache(maxsize=1024)
-def _varint(value: int) -> bytes:
+def _encode_varint(value: int) -> bytes:
     encoded = bytearray()
     while value > 0x7F:
         encoded.append(value & 0x7F | 0x80)

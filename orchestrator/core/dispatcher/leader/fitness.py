@@ -11,7 +11,8 @@ neighbour that does not answer may only lack CPU time. So a fault must last for 
 needs a heartbeat from the node and, for a fault of tunnels, from two neighbours that it cannot reach. The busier the
 hosts are, the longer that takes.
 
-Pure. The verdicts are in the store, so a new leader only has to count the rounds again.
+Pure. A *verdict* is the decision that a node is unfit. The verdicts are in the store,
+so a new leader only has to count the rounds again.
 """
 
 import math
@@ -37,43 +38,47 @@ MAX_JUDGED = 100  # nodes at a time; this bounds the leader's work if a fault hi
 
 
 @dataclass
-class _Suspicion:
+class _UnconfirmedFault:
     round_began: float
     rounds: int = 0
 
 
 class Fitness:
-    """Decides on the leader which nodes are unfit. `steady` is the monotonic time, and `now` the wall-clock time."""
+    """Decides on the leader which nodes are unfit because their disk or tunnels do not work.
+
+    In its methods, `steady` is the monotonic time, and `now` the wall-clock time.
+    """
 
     def __init__(self) -> None:
-        self._table: object = None  # of nodes, from which `_concerned` is derived
-        self._concerned: list[Node] = []  # those with a fault or a verdict
+        self._table: object = None  # of nodes, from which `_faulty_nodes` is derived
+        self._faulty_nodes: list[Node] = []  # those with a fault or a verdict
         self._last_proxies: set[str] | None = None  # all of them if none is fit; found once in a step
         self._heard_at: dict[str, float] = {}
-        self._suspicions: dict[str, _Suspicion] = {}
+        self._unconfirmed_faults: dict[str, _UnconfirmedFault] = {}
         self._good_since: dict[str, float] = {}
         self._recovered_at: dict[str, float] = {}  # wall clock
 
     def record_heartbeat(self, node_id: str, steady: float) -> None:
-        if self._suspicions:
+        if self._unconfirmed_faults:
             self._heard_at[node_id] = steady
 
     @property
     def is_idle(self) -> bool:
-        """Whether no node had a fault or a verdict in the last step."""
-        return not self._concerned
+        """Whether no node reported a fault or was marked as unfit at the last call of `judge_nodes`."""
+        return not self._faulty_nodes
 
     def nodes_out_of_service(self) -> list[str]:
-        return [node.id for node in self._concerned[:MAX_JUDGED] if is_out_of_service(node)]
+        """The ids of the nodes that are marked as down because they are unfit."""
+        return [node.id for node in self._faulty_nodes[:MAX_JUDGED] if is_out_of_service(node)]
 
     def judge_nodes(self, snapshot: Snapshot, now: float, steady: float) -> dict[str, Unfitness | None]:
-        """Judges the nodes, and returns the verdicts that differ from the stored ones, by node id.
+        """Decides which nodes are unfit, and returns the decisions that differ from the stored ones, by node id.
 
         None means that the node is fit again.
         """
-        self._follow(snapshot)
+        self._update_faulty_nodes(snapshot)
         changed: dict[str, Unfitness | None] = {}
-        for node in self._concerned[:MAX_JUDGED]:
+        for node in self._faulty_nodes[:MAX_JUDGED]:
             old = node.status.unfit if node.status.HasField("unfit") else None
             new = (
                 self._confirm_fault(snapshot, node, now, steady)
@@ -81,35 +86,41 @@ class Fitness:
                 else self._renew_verdict(node, now, steady)
             )
             if new is not None:
-                new.spared = self._reason_to_spare(snapshot, node, now)
+                new.spared = self._reason_to_keep_in_service(snapshot, node, now)
             if new != old:
                 changed[node.id] = new
         return changed
 
-    def _follow(self, snapshot: Snapshot) -> None:
+    def _update_faulty_nodes(self, snapshot: Snapshot) -> None:
         self._last_proxies = None
         if self._table is snapshot.nodes:
             return
         self._table = snapshot.nodes
-        self._concerned = [node for node in snapshot.nodes if _has_fault_or_verdict(node) and _has_heartbeat(node)]
-        self._concerned.sort(key=lambda node: (not is_out_of_service(node), not node.status.HasField("unfit"), node.id))
-        suspects = {node.id for node in self._concerned if not node.status.HasField("unfit")}
-        recovering = {node.id for node in self._concerned if not node.description.HasField("fault")}
-        self._suspicions = {id_: each for id_, each in self._suspicions.items() if id_ in suspects}
+        self._faulty_nodes = [node for node in snapshot.nodes if _has_fault_or_verdict(node) and _has_heartbeat(node)]
+        self._faulty_nodes.sort(
+            key=lambda node: (not is_out_of_service(node), not node.status.HasField("unfit"), node.id)
+        )
+        suspects = {node.id for node in self._faulty_nodes if not node.status.HasField("unfit")}
+        recovering = {node.id for node in self._faulty_nodes if not node.description.HasField("fault")}
+        self._unconfirmed_faults = {id_: each for id_, each in self._unconfirmed_faults.items() if id_ in suspects}
         self._good_since = {id_: at for id_, at in self._good_since.items() if id_ in recovering}
         self._recovered_at = {id_: at for id_, at in self._recovered_at.items() if id_ in snapshot.nodes}
         if not suspects:
             self._heard_at.clear()
 
     def _confirm_fault(self, snapshot: Snapshot, node: Node, now: float, steady: float) -> Unfitness | None:
-        fault, suspicion = node.description.fault, self._suspicions.setdefault(node.id, _Suspicion(steady))
+        """Returns the verdict that the node is unfit once its fault has lasted for ROUNDS rounds of heartbeats, else None."""
+        fault, suspicion = (
+            node.description.fault,
+            self._unconfirmed_faults.setdefault(node.id, _UnconfirmedFault(steady)),
+        )
 
         def was_heard(each: Node) -> bool:
             return self._heard_at.get(each.id, -math.inf) > suspicion.round_began
 
         is_complete = steady >= suspicion.round_began + SHORTEST_ROUND and was_heard(node)
         if is_complete and fault.kind == HostFault.KIND_TUNNELS:
-            witnesses = _witnesses(snapshot, node, now)
+            witnesses = _unreachable_neighbours(snapshot, node, now)
             is_complete = sum(map(was_heard, witnesses)) >= min(WITNESSES, len(witnesses)) > 0
         if is_complete:
             suspicion.rounds, suspicion.round_began = suspicion.rounds + 1, steady
@@ -128,10 +139,11 @@ class Fitness:
         self._recovered_at[node.id] = now
         return None
 
-    def _reason_to_spare(self, snapshot: Snapshot, node: Node, now: float) -> Unfitness.Spared.ValueType:
+    def _reason_to_keep_in_service(self, snapshot: Snapshot, node: Node, now: float) -> Unfitness.Spared.ValueType:
+        """Why an unfit node stays in service: no proxy is fit, or too many nodes have faults. UNSPECIFIED if it does not."""
         if self._last_proxies is None:
             proxies = proxy_nodes(snapshot)
-            self._last_proxies = set() if any(map(_can_take_clients, proxies)) else {each.id for each in proxies}
+            self._last_proxies = set() if any(map(_can_serve_visitors, proxies)) else {each.id for each in proxies}
         if node.id in self._last_proxies:
             return Unfitness.SPARED_LAST_PROXY
         return (
@@ -147,11 +159,11 @@ class Fitness:
         taken_out = self.nodes_out_of_service()
         if node.id in taken_out:
             return taken_out.index(node.id) >= len(snapshot.nodes) // 3
-        if 3 * len(self._concerned) > len(snapshot.nodes.ids_in(NODE_STATE_READY)) + len(taken_out):
+        if 3 * len(self._faulty_nodes) > len(snapshot.nodes.ids_in(NODE_STATE_READY)) + len(taken_out):
             return True
         if node.description.fault.kind != HostFault.KIND_TUNNELS:
             return False
-        return sum(not _has_fault_or_verdict(each) for each in _witnesses(snapshot, node, now)) < WITNESSES
+        return sum(not _has_fault_or_verdict(each) for each in _unreachable_neighbours(snapshot, node, now)) < WITNESSES
 
 
 def _has_fault_or_verdict(node: Node) -> bool:
@@ -162,12 +174,12 @@ def _has_heartbeat(node: Node) -> bool:
     return node.status.state == NODE_STATE_READY or is_out_of_service(node)
 
 
-def _can_take_clients(proxy: Node) -> bool:
+def _can_serve_visitors(proxy: Node) -> bool:
     is_ready = proxy.status.state == NODE_STATE_READY and not proxy.description.shutting_down
     return is_ready and not (_has_fault_or_verdict(proxy) or cannot_run_proxy(proxy) or why_not_candidate(proxy))
 
 
-def _witnesses(snapshot: Snapshot, node: Node, now: float) -> Sequence[Node]:
+def _unreachable_neighbours(snapshot: Snapshot, node: Node, now: float) -> Sequence[Node]:
     """The neighbours that the node cannot reach, although their tunnels to it should work.
 
     A tunnel need not work within SETTLED seconds of a node's return, or of a change of the ingress network's

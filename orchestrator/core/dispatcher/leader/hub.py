@@ -1,8 +1,9 @@
 """The leader's side of the dispatcher. It tracks all nodes, including those with sessions at other managers.
 
 It decides which session of a node is the active one, which nodes are alive, and which reports are written to the store. It also
-decides up to which index all live nodes have programmed the endpoint table. Pure modules make these decisions
-(`registry`, `liveness`, `fitness`, `statuses`, `nodes`, `watermark`). This module feeds them and carries out the results.
+computes the *watermark*: the log index up to which all live nodes have applied the changes of endpoints. Pure modules make
+these decisions (`registry`, `liveness`, `fitness`, `statuses`, `nodes`, `watermark`). This module feeds them and carries out
+the results. A *relay* is the stream on which a follower passes on the reports of its sessions.
 
 Each term that this manager leads has its own instance. A new leader inherits no knowledge from the previous one: the
 managers announce their sessions to it.
@@ -107,10 +108,10 @@ class LeaderSide:
         self._is_writing_nodes = False
         self._descriptions_written = WeakValueDictionary[str, asyncio.Event]()  # by node id
         self._watermark_stale = asyncio.Event()
-        self._stirred = Pulse()  # ends a rest of the checks
-        self._expect_nodes(now)
+        self._check_needed = Pulse()  # wakes `_check_liveness` before its next heartbeat
+        self._expect_known_nodes(now)
 
-    def _expect_nodes(self, now: float) -> None:
+    def _expect_known_nodes(self, now: float) -> None:
         """Gives the nodes that were alive before this term time to reach the new leader."""
         ready = [node.id for node in self._hub.snapshot.nodes if node.status.state == types.NODE_STATE_READY]
         suspects = {self._previous_leader} - {self._hub.node_id}
@@ -159,11 +160,11 @@ class LeaderSide:
     def assignments_changed(self, diff: AssignmentDiff | None) -> None:
         snapshot = self._hub.snapshot
         index = self._hub.assignments.index
-        concerned = None if diff is None else diff.nodes_that_must_acknowledge()
-        node_ids = snapshot.nodes.ids() if concerned is None else concerned
+        affected = None if diff is None else diff.nodes_that_must_acknowledge()
+        node_ids = snapshot.nodes.ids() if affected is None else affected
         self._acknowledgements.record_change(node_ids, index, max(1, index - self._applied_index))
         self._applied_index = index
-        self._stirred.beat()
+        self._check_needed.beat()
         self._watermark_stale.set()
 
     def statuses_queued(self) -> None:
@@ -174,17 +175,20 @@ class LeaderSide:
     def register_session(
         self, node_id: str, session_id: str, hello: dispatcher.SessionHello, *, via: str, resumed: bool
     ) -> None:
-        """Accepts or ends a node's session that began at the manager `via`. An empty `via` means this manager."""
+        """Makes a new session the node's active one, or ends it if it is outdated or its agent is too old.
+
+        `via` is the id of the manager that holds the session. It is empty for this manager.
+        """
         claim = SessionClaim(node_id, session_id, hello.boot_id, hello.boot_counter, via, resumed)
         if is_too_old(hello.description):  # a follower of the previous release has admitted it
             why = agent_refusal(f"node {self._hub.snapshot.nodes.name_of(node_id)}")
-            self._end(claim, dispatcher.SessionEnd(message=str(why)))
+            self._end_session(claim, dispatcher.SessionEnd(message=str(why)))
             self.agent_refused(node_id, hello.description.engine_version, hello.description.feature_level)
             return
         verdict = self._registry.choose_active_session(claim)
         if verdict.loser is not None:
             end = dispatcher.SessionEnd(reason=verdict.reason, message=verdict.message)
-            self._end(verdict.loser, end)
+            self._end_session(verdict.loser, end)
             if verdict.reason == dispatcher.SESSION_END_REASON_CLONED:
                 log.warning("node %s: %s", node_id, verdict.message)
                 self._queue_node_change(node_id, Cloned(verdict.message))
@@ -210,7 +214,7 @@ class LeaderSide:
         """Records that a session has ended. The node is not declared down until it has been silent for too long."""
         if self._registry.record_session_end(node_id, session_id):
             self._liveness.record_disconnect(node_id, self._hub.clock.monotonic())
-            self._stirred.beat()
+            self._check_needed.beat()
             self._acknowledgements.remove_node(node_id)
             self._watermark_stale.set()
 
@@ -219,8 +223,8 @@ class LeaderSide:
 
         The node is down from now on, even if the session still sends heartbeats. Its tasks are replaced at once, and
         the watermark no longer waits for it."""
-        holder = self._registry.active_session(node_id)
-        if holder is None or holder.session_id != session_id:
+        active = self._registry.active_session(node_id)
+        if active is None or active.session_id != session_id:
             return
         log.info("node %s leaves the swarm", node_id)
         self._leaving.add(node_id)
@@ -234,14 +238,14 @@ class LeaderSide:
 
         If the node is leaving the swarm, only the list of its used volumes is stored.
         """
-        holder = self._registry.active_session(node_id)
-        if holder is None or holder.session_id != session_id:
+        active = self._registry.active_session(node_id)
+        if active is None or active.session_id != session_id:
             return
         if node_id in self._leaving:
             self._queue_node_change(node_id, Down(NODE_LEFT, types.NODE_CAUSE_LEFT, description.used_volumes))
         else:
-            self.record_heartbeat(node_id, holder.via)
-            self._queue_node_change(node_id, Ready(holder.boot_id, description))
+            self.record_heartbeat(node_id, active.via)
+            self._queue_node_change(node_id, Ready(active.boot_id, description))
             self._descriptions_written[node_id] = self._intents_written
 
     def request_lease(self, node_id: str, session_id: str, request: int, reply: Reply) -> None:
@@ -249,14 +253,14 @@ class LeaderSide:
 
         So a host that runs a copy of the node's state directory gets no lease.
         """
-        holder = self._registry.active_session(node_id)
-        if holder is not None and holder.session_id == session_id:
+        active = self._registry.active_session(node_id)
+        if active is not None and active.session_id == session_id:
             self._leases.queue_request(node_id, request, reply)
 
     def record_heartbeat(self, node_id: str, via: str = "") -> None:
-        """Records a heartbeat from a node whose session is at `via`."""
-        holder = self._registry.active_session(node_id)
-        if holder is None or holder.via != via or node_id in self._leaving:
+        """Records a heartbeat from a node whose session is at the manager `via`. An empty `via` means this manager."""
+        active = self._registry.active_session(node_id)
+        if active is None or active.via != via or node_id in self._leaving:
             return
         self._liveness.record_heartbeat(node_id, self._hub.clock.monotonic(), via)
         self._fitness.record_heartbeat(node_id, self._hub.clock.monotonic())
@@ -266,7 +270,7 @@ class LeaderSide:
             self._acknowledgements.add_node(node_id, self._hub.assignments.index)
             node = self._hub.snapshot.nodes.get(node_id)
             if node is not None:
-                self._queue_node_change(node_id, Ready(holder.boot_id, node.description))
+                self._queue_node_change(node_id, Ready(active.boot_id, node.description))
 
     def relay_opened(self, relay: RelayedManager) -> None:
         """Registers the connection of a follower. This replaces an older connection of the same follower."""
@@ -286,17 +290,17 @@ class LeaderSide:
             return
         del self._relays[relay.manager_id]
         self._liveness.record_lost_follower(relay.manager_id, self._hub.clock.monotonic())
-        self._stirred.beat()
+        self._check_needed.beat()
         for claim in self._registry.end_sessions_of_manager(relay.manager_id):
             self._acknowledgements.remove_node(claim.node_id)
         self._watermark_stale.set()
 
     def _queue_node_change(self, node_id: str, intent: NodeIntent) -> None:
         self._intents.put(node_id, intent)
-        self._stirred.beat()
+        self._check_needed.beat()
         self._intents_waiting.set()
 
-    def _end(self, loser: SessionClaim, end: dispatcher.SessionEnd) -> None:
+    def _end_session(self, loser: SessionClaim, end: dispatcher.SessionEnd) -> None:
         if loser.via == "":
             self._hub.end_session(loser.session_id, end)
         elif loser.via in self._relays:
@@ -305,7 +309,7 @@ class LeaderSide:
     # ---------------------------------------------------------------------------------------------------------- the loops
 
     async def run(self) -> None:
-        """Runs the leader's loops until the leadership ends."""
+        """Runs the leader's loops until this manager stops being the leader."""
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._check_liveness())
@@ -326,12 +330,12 @@ class LeaderSide:
         nodes, next_beat = None, 0.0
         while True:
             now = self._hub.clock.monotonic()
-            self._follow_period(now)
+            self._update_heartbeat_period(now)
             if nodes is not self._hub.snapshot.nodes:
                 nodes = self._hub.snapshot.nodes
-                self._forget_removed()
+                self._forget_removed_nodes()
             late = self._liveness.late_nodes(now)
-            self._expire(late, now)
+            self._declare_silent_nodes_down(late, now)
             self._acknowledgements.count_tick(alive=self._slow_nodes.answering_nodes)
             self._check_fitness(now)
             if now >= next_beat - TICK / 2:
@@ -340,15 +344,15 @@ class LeaderSide:
                     relay.send_heartbeat(self.period, self._hub.clock.wall())
             self._watermark_stale.set()
             may_rest = not late and self._has_nothing_pending() and self._liveness.skip_checks_until(next_beat)
-            if not may_rest or await self._stirred.within(next_beat - self._hub.clock.monotonic()):
+            if not may_rest or await self._check_needed.within(next_beat - self._hub.clock.monotonic()):
                 await asyncio.sleep(aligned(TICK))
 
     def _has_nothing_pending(self) -> bool:
         is_waiting = self._expected or self._is_writing_nodes
         return not is_waiting and self._acknowledgements.is_all_acknowledged and self._fitness.is_idle
 
-    def _expire(self, late: Sequence[str], now: float) -> None:
-        """Probes the late nodes, and declares those down whose time is up."""
+    def _declare_silent_nodes_down(self, late: Sequence[str], now: float) -> None:
+        """Probes the nodes whose heartbeats are late, and marks those as down that have been silent for too long."""
         slow = self._slow_nodes.find_slow_nodes(filter(None, map(self._hub.snapshot.nodes.get, late)), now, self.period)
         gone = self._slow_nodes.gone if is_period_raised_by_swarm_size(self._hub.snapshot) else set()
         for node_id in self._liveness.take_expired_nodes(now, slow, gone):
@@ -371,13 +375,13 @@ class LeaderSide:
         for node_id in self._fitness.nodes_out_of_service():
             self._acknowledgements.remove_node(node_id)
 
-    def _follow_period(self, now: float) -> None:
+    def _update_heartbeat_period(self, now: float) -> None:
         period = self._hub.preferred_period()
         if period != self._liveness.period:
             self._liveness.change_period(period, now)
         self._hub.record_leader_heartbeat(period)
 
-    def _forget_removed(self) -> None:
+    def _forget_removed_nodes(self) -> None:
         nodes = self._hub.snapshot.nodes
         # Most removed nodes were already down, and `Liveness` forgets nodes that are down.
         known = {*self._liveness.watched_nodes(), *self._leaving, *self._down, *self._registry.known_nodes()}
@@ -420,12 +424,12 @@ class LeaderSide:
                 committed = False
                 try:
                     await self._wait_for_descriptions(batch)
-                    committed = await self._commit(status_changes(self._hub.snapshot, batch))
+                    committed = await self._commit_statuses(status_changes(self._hub.snapshot, batch))
                 finally:  # also if the leadership ends meanwhile
                     if not committed:
                         queue.requeue(batch)
                 if committed:
-                    self._acknowledge(batch)
+                    self._acknowledge_statuses(batch)
 
     async def _wait_for_descriptions(self, batch: StatusBatch) -> None:
         """If tasks have ended in this batch, waits for the pending write of their nodes' descriptions.
@@ -436,7 +440,7 @@ class LeaderSide:
         for written in set(filter(None, map(self._descriptions_written.get, nodes))):
             await written.wait()
 
-    async def _commit(self, changes: Sequence[Change]) -> bool:
+    async def _commit_statuses(self, changes: Sequence[Change]) -> bool:
         """Writes task statuses to the store, and returns whether all were written. Writing one twice does no harm."""
         try:
             await self._transactions.commit_in_parts(changes)
@@ -446,7 +450,7 @@ class LeaderSide:
             return False
         return True
 
-    def _acknowledge(self, batch: StatusBatch) -> None:
+    def _acknowledge_statuses(self, batch: StatusBatch) -> None:
         self._hub.acknowledge_statuses(batch.sequences)
         for relay in self._relays.values():
             sequence = batch.sequences.get(reporter_name_of_relay(relay))

@@ -1,7 +1,7 @@
 """Grants nodes the leases for their volumes and singletons (`swarm.specs.scheduling.leases` has the rules).
 
-Only the leader grants them. It first makes sure that it still leads and knows all that was committed. One such check serves all
-requests that arrived before it began.
+A *lease* is the permission to keep running a task that must never run twice. Only the leader grants leases. It first makes
+sure that it still leads and knows all that was committed. One check serves all requests that arrived before it began.
 """
 
 import asyncio
@@ -66,7 +66,10 @@ class LeaseGranter:
             try:
                 await self._barrier(BARRIER_TIMEOUT)
             except SwarmError as error:
-                log.warning("no leases were granted: %s", error)
+                log.warning(
+                    "cannot grant leases, because this manager cannot confirm that it still leads; the nodes retry: %s",
+                    error,
+                )
                 await asyncio.sleep(RETRY_DELAY)  # the nodes ask again with their next heartbeats
                 continue
             snapshot = self._snapshot()

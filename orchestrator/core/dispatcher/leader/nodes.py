@@ -21,7 +21,7 @@ from orchestrator.core.volumes.given_volumes import record_after_report
 
 @dataclass(frozen=True)
 class Ready:
-    """The node's agent has a session."""
+    """The pending change for a node whose agent has a session: it is ready, and has this description."""
 
     boot_id: str
     description: types.NodeDescription
@@ -29,7 +29,7 @@ class Ready:
 
 @dataclass(frozen=True)
 class Down:
-    """The node was silent for too long, or left the swarm."""
+    """The pending change for a node that was silent for too long, or has left the swarm: it is down."""
 
     message: str
     cause: types.NodeCause.ValueType = types.NODE_CAUSE_UNSPECIFIED
@@ -38,7 +38,7 @@ class Down:
 
 @dataclass(frozen=True)
 class Cloned:
-    """Two hosts claim to be this node."""
+    """The pending change for a node whose state directory two hosts use: its status gets this message."""
 
     message: str
     cause: types.NodeCause.ValueType = types.NODE_CAUSE_UNSPECIFIED
@@ -53,7 +53,7 @@ class FitnessVerdict:
 
 @dataclass(frozen=True)
 class Refused:
-    """The node's agent is too old for a session. That does not change the node's state."""
+    """The pending change for a node whose agent is too old for a session: only its version is stored."""
 
     version: str
     feature_level: int
@@ -65,7 +65,7 @@ NodeIntent = Ready | Down | Cloned | FitnessVerdict | Refused
 class NodeIntents:
     """The changes of nodes that wait to be written to the store.
 
-    For each node, it keeps the newer one of `Ready` and `Down`, and the newest intent of each other kind.
+    Each change is an *intent*. A node has at most one of each kind, and only the newer one of `Ready` and `Down`.
     """
 
     def __init__(self) -> None:
@@ -102,22 +102,22 @@ class NodeIntents:
         self._clones = {**other._clones, **self._clones}
 
     def changes(self, snapshot: Snapshot, now: float) -> list[Update]:
-        """The updates that bring the store in line with the intents. `now` is in seconds since the epoch."""
+        """The updates that write the pending changes of nodes to the store. `now` is in seconds since the epoch."""
         changes = []
-        holders = cache(partial(_key_holders, snapshot))  # most reports have no new key
+        owners = cache(partial(_node_ids_by_mesh_key, snapshot))  # most reports have no new key
         for node_id in sorted({*self._states, *self._clones, *self._verdicts, *self._refusals}):
             node = snapshot.nodes.get(node_id)
             if node is not None:
-                wanted = self._wanted(node, now, snapshot.cluster or types.Cluster())
+                wanted = self._node_with_changes(node, now, snapshot.cluster or types.Cluster())
                 if _mesh_keys(wanted) - _mesh_keys(node):
-                    _drop_keys_of_others(wanted, holders())
+                    _drop_keys_of_other_nodes(wanted, owners())
                 if (given := record_after_report(snapshot, node, wanted)) is not None:
                     wanted.given.CopyFrom(given)
                 if wanted != node:
                     changes.append(Update(wanted))
         return changes
 
-    def _wanted(self, node: types.Node, now: float, cluster: types.Cluster) -> types.Node:
+    def _node_with_changes(self, node: types.Node, now: float, cluster: types.Cluster) -> types.Node:
         wanted = copy_of(node)
         if (refused := self._refusals.get(node.id)) is not None:
             wanted.description.engine_version, wanted.description.feature_level = refused.version, refused.feature_level
@@ -171,25 +171,25 @@ def _mesh_keys(node: types.Node) -> set[bytes]:
     return {key.public_key for key in node.description.mesh.peer.keys}
 
 
-def _key_holders(snapshot: Snapshot) -> dict[bytes, str]:
+def _node_ids_by_mesh_key(snapshot: Snapshot) -> dict[bytes, str]:
     return {key: node.id for node in snapshot.nodes for key in _mesh_keys(node)}
 
 
-def _drop_keys_of_others(node: types.Node, holders: dict[bytes, str]) -> None:
-    """Removes the node's mesh keys that another node holds, and adds its new keys to `holders`.
+def _drop_keys_of_other_nodes(node: types.Node, owners: dict[bytes, str]) -> None:
+    """Removes the node's mesh keys that another node already uses, and adds its new keys to `owners`.
 
-    WireGuard has one peer for each key, so a second holder would cut the first one off."""
+    WireGuard has one peer for each key, so a second node with that key would cut the first one off."""
     keys = node.description.mesh.peer.keys
     for index in reversed(range(len(keys))):
-        if holders.setdefault(keys[index].public_key, node.id) != node.id:
+        if owners.setdefault(keys[index].public_key, node.id) != node.id:
             del keys[index]
 
 
 def _set_state_from_fitness(node: types.Node) -> None:
-    """Sets the node's state from the verdict on its fitness.
+    """Marks a node as down if it is unfit (a broken disk or tunnels), and as ready once it is fit again.
 
-    An unfit node is marked as down, unless the verdict spares it. A node that is down for lack of heartbeats keeps its
-    verdict, which applies again when the node returns.
+    An unfit node stays ready if the leader has decided to keep it in service. A node that is down for lack of heartbeats
+    stays marked as unfit, which applies again when the node returns.
     """
     status = node.status
     if is_out_of_service(node):

@@ -17,7 +17,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 
 @dataclass(frozen=True)
 class SessionClaim:
-    """A node's session, as the manager `via` announced it. An empty `via` means the leader itself.
+    """A session that claims to be its node's active one. `via` is the manager that holds it, or empty for the leader.
 
     `session_id` starts with the time at which the session began, so that old sessions can be ordered.
     """
@@ -44,82 +44,82 @@ class ClaimVerdict:
 
 
 @dataclass
-class _History:
-    holder: SessionClaim | None = None
+class _NodeSessions:
+    active: SessionClaim | None = None
     counter: int = -1
     boots: set[str] = field(default_factory=set)  # boot ids that lost the session to another one with the same counter
 
 
 @dataclass
 class SessionRegistry:
-    _nodes: dict[str, _History] = field(default_factory=dict)
+    _nodes: dict[str, _NodeSessions] = field(default_factory=dict)
 
     def active_session(self, node_id: str) -> SessionClaim | None:
-        history = self._nodes.get(node_id)
-        return history.holder if history is not None else None
+        sessions = self._nodes.get(node_id)
+        return sessions.active if sessions is not None else None
 
     def choose_active_session(self, claim: SessionClaim) -> ClaimVerdict:
         """Decides whether a session that began, or was announced again, becomes its node's active one."""
-        history = self._nodes.setdefault(claim.node_id, _History())
-        holder = history.holder
-        verdict = self._decide(history, holder, claim)
+        sessions = self._nodes.setdefault(claim.node_id, _NodeSessions())
+        active = sessions.active
+        verdict = self._compare_with_active(sessions, active, claim)
         if verdict.accepted:
-            if claim.boot_counter != history.counter:
-                history.counter, history.boots = claim.boot_counter, set()
-            elif holder is not None and holder.boot_id != claim.boot_id:
-                history.boots.add(holder.boot_id)
-            history.holder = claim
+            if claim.boot_counter != sessions.counter:
+                sessions.counter, sessions.boots = claim.boot_counter, set()
+            elif active is not None and active.boot_id != claim.boot_id:
+                sessions.boots.add(active.boot_id)
+            sessions.active = claim
         return verdict
 
     @staticmethod
-    def _decide(history: _History, holder: SessionClaim | None, claim: SessionClaim) -> ClaimVerdict:
-        if holder is None or holder.session_id == claim.session_id:
+    def _compare_with_active(sessions: _NodeSessions, active: SessionClaim | None, claim: SessionClaim) -> ClaimVerdict:
+        if active is None or active.session_id == claim.session_id:
             return ClaimVerdict(True)
-        same_boot = claim.boot_id == holder.boot_id
-        if claim.boot_counter == holder.boot_counter and not same_boot and claim.boot_id in history.boots:
+        same_boot = claim.boot_id == active.boot_id
+        if claim.boot_counter == active.boot_counter and not same_boot and claim.boot_id in sessions.boots:
             return ClaimVerdict(
                 False,
                 claim,
                 dispatcher.SESSION_END_REASON_CLONED,
-                f"two hosts run the state directory of node {claim.node_id}; "
-                "remove the state directory of one of them and let that host join by itself",
+                f"two hosts use copies of the state directory of node {claim.node_id}; "
+                "remove the directory on one of them, and join that host to the swarm as a new node",
             )
-        older_process = claim.boot_counter < holder.boot_counter
-        older_session = same_boot and claim.resumed and claim.session_id < holder.session_id
+        older_process = claim.boot_counter < active.boot_counter
+        older_session = same_boot and claim.resumed and claim.session_id < active.session_id
         if older_process or older_session:
-            return _supersede_verdict(False, claim, same_boot)
-        return _supersede_verdict(True, holder, same_boot)
+            return _verdict_ending_session(False, claim, same_boot)
+        return _verdict_ending_session(True, active, same_boot)
 
     def record_session_end(self, node_id: str, session_id: str) -> bool:
         """Records that a session has ended. Returns whether it was the active one."""
-        history = self._nodes.get(node_id)
-        if history is None or history.holder is None or history.holder.session_id != session_id:
+        sessions = self._nodes.get(node_id)
+        if sessions is None or sessions.active is None or sessions.active.session_id != session_id:
             return False
-        history.holder = None
+        sessions.active = None
         return True
 
     def end_sessions_of_manager(self, manager_id: str) -> list[SessionClaim]:
         """Deactivates the sessions of a manager whose connection broke, and returns them."""
-        ended = [h.holder for h in self._nodes.values() if h.holder is not None and h.holder.via == manager_id]
+        ended = [each.active for each in self._nodes.values() if each.active and each.active.via == manager_id]
         for claim in ended:
-            self._nodes[claim.node_id].holder = None
+            self._nodes[claim.node_id].active = None
         return ended
 
     def known_nodes(self) -> list[str]:
-        """All nodes that have an entry here."""
+        """The ids of all nodes that have had a session with this leader, and were not forgotten since."""
         return list(self._nodes)
 
     def forget_node(self, node_id: str) -> None:
         self._nodes.pop(node_id, None)
 
 
-def _supersede_verdict(accepted: bool, loser: SessionClaim, same_boot: bool) -> ClaimVerdict:
+def _verdict_ending_session(accepted: bool, loser: SessionClaim, same_boot: bool) -> ClaimVerdict:
     if same_boot:  # not a conflict: the agent changed managers, and may reconnect at once
         return ClaimVerdict(accepted, loser, message=f"the agent of node {loser.node_id} opened another session")
     return ClaimVerdict(
         accepted,
         loser,
         dispatcher.SESSION_END_REASON_SUPERSEDED,
-        f"a newer session of node {loser.node_id} began: another daemon runs with this node's identity "
-        "(where its state directory was copied to, let the host leave and join again)",
+        f"another daemon has connected as node {loser.node_id}; "
+        "if this node's state directory was copied to another host, make that host leave the swarm and join again",
     )

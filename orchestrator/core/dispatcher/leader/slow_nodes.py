@@ -22,7 +22,7 @@ class SlowNodes:
 
     @property
     def answering_nodes(self) -> list[str]:
-        """The ids of the silent nodes, as last passed to `find_slow_nodes`, whose agents have answered a probe."""
+        """The ids of the nodes that send no heartbeats, but whose agents have answered the last probe."""
         return [node_id for node_id, (at, lives) in self._results.items() if lives and at > -math.inf]
 
     def find_slow_nodes(self, silent: Iterable[types.Node], now: float = 0.0, period: float = 1.0) -> set[str]:

@@ -1,4 +1,4 @@
-"""Asks many agents through their sessions, which saves a connection to each (`swarm.rpc.reads`).
+"""Sends read-only requests to many agents through their sessions, which saves a connection to each (`swarm.rpc.reads`).
 
-`local` asks the sessions of this manager, and `service` those of all managers.
+`local` uses the sessions of this manager, and `service` those of all managers.
 """

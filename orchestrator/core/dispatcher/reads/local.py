@@ -23,7 +23,7 @@ RATE = (5.0, 30.0)  # reads for one node: a second, and the burst. Its results m
 
 
 @dataclass(eq=False)
-class _Round:
+class _PendingReads:
     """The pending requests to agents for one command, by the ids that the agents got."""
 
     found: Callable[[ReadResult], None]
@@ -31,7 +31,7 @@ class _Round:
     silent: set[int] = field(default_factory=set)
     changed: Pulse = field(default_factory=Pulse)
 
-    def take(self, result: ReadResult) -> None:
+    def record_result(self, result: ReadResult) -> None:
         self.silent.discard(result.id)
         if result.outcome != ReadResult.OUTCOME_RUNNING:
             session, own_id = self.open.pop(result.id)
@@ -45,7 +45,7 @@ class _Round:
         for id_ in list(ids):
             session, _ = self.open[id_]
             session.outbox.queue_read(AgentRead(id=id_, cancel=True))
-            self.take(ReadResult(id=id_, outcome=ReadResult.OUTCOME_DECLINED))
+            self.record_result(ReadResult(id=id_, outcome=ReadResult.OUTCOME_DECLINED))
 
 
 class LocalReads:
@@ -65,38 +65,38 @@ class LocalReads:
 
         Other requests get no result, such as those for a node that is silent or has no session here.
         """
-        round_ = _Round(found)
+        pending = _PendingReads(found)
         try:
-            await self._send(reads, round_)
+            await self._send_requests(reads, pending)
             deadline = self._clock.monotonic() + reads.timeout + SILENCE_TIMEOUT
-            while round_.open and self._clock.monotonic() < deadline:
+            while pending.open and self._clock.monotonic() < deadline:
                 try:
                     async with asyncio.timeout(SILENCE_TIMEOUT):
-                        await round_.changed.wait()
+                        await pending.changed.wait()
                 except TimeoutError:
-                    round_.cancel(round_.silent)
+                    pending.cancel(pending.silent)
         finally:
-            round_.cancel(round_.open)
+            pending.cancel(pending.open)
 
-    async def _send(self, reads: NodeReads, round_: _Round) -> None:
+    async def _send_requests(self, reads: NodeReads, pending: _PendingReads) -> None:
         limit = WINDOW
         for item in reads.items:
-            if len(round_.silent) >= limit:
+            if len(pending.silent) >= limit:
                 enough = limit - WINDOW // 2
-                await round_.changed.wait_until(lambda: len(round_.silent) <= enough, WINDOW_TIMEOUT)  # noqa: B023
-                limit = max(WINDOW, len(round_.silent) + WINDOW // 2)
+                await pending.changed.wait_until(lambda: len(pending.silent) <= enough, WINDOW_TIMEOUT)  # noqa: B023
+                limit = max(WINDOW, len(pending.silent) + WINDOW // 2)
             session = self._session_of(item.node_id)
             if session is None:
                 continue
             if reads.volume_reports and session.volumes is not None:
-                round_.found(ReadResult(id=item.id, outcome=ReadResult.OUTCOME_DONE, responses=[session.volumes]))
+                pending.found(ReadResult(id=item.id, outcome=ReadResult.OUTCOME_DONE, responses=[session.volumes]))
                 continue
             if self._rate.take(item.node_id, self._clock.monotonic()):
                 continue
             id_ = next(self._ids)
-            round_.open[id_] = session, item.id
-            round_.silent.add(id_)
-            session.reads[id_] = round_.take
+            pending.open[id_] = session, item.id
+            pending.silent.add(id_)
+            session.reads[id_] = pending.record_result
             session.outbox.queue_read(
                 AgentRead(id=id_, method=reads.method, request=item.request, timeout=reads.timeout)
             )

@@ -1,4 +1,4 @@
-"""Asks agents through their sessions, whichever manager has them. It is also the gRPC service `SessionReads`.
+"""Sends read-only requests (*reads*) to agents through their sessions, whichever manager has them.
 
 Only the leader knows which manager has a node's session. So each other manager gets all reads that this one cannot send, and
 skips those of other nodes. A manager that does not answer just adds no results.
@@ -34,6 +34,7 @@ MANAGER_TIMEOUT = 5.0  # seconds that another manager may be silent; waiting is 
 
 
 def configured_few_nodes() -> int:
+    """The number of nodes up to which the API calls agents directly, instead of through their sessions."""
     text = os.environ.get(VARIABLE, "")
     if text and not text.isdecimal():
         log.warning("%s=%s is ignored; write a number of nodes, for example %d", VARIABLE, text, FEW_NODES)
@@ -42,9 +43,10 @@ def configured_few_nodes() -> int:
 
 @dataclass(eq=False)
 class SessionReads(SessionReadsServicer):
-    """Asks agents through their sessions, whichever manager has them.
+    """Sends read-only requests to agents through their sessions. It is also the gRPC service for the other managers.
 
-    `others` returns the connections to the other managers. A node that `is_barred` is not asked."""
+    `others` returns the connections to the other managers. A node gets no request if `is_barred` is true for it.
+    """
 
     hub: Dispatcher
     others: Callable[[], Iterable[grpc.aio.Channel]]
@@ -76,16 +78,18 @@ class SessionReads(SessionReadsServicer):
                 items.append(NodeReads.Item(id=number, node_id=node.id, request=request))
         unanswered = {item.id for item in (*here, *elsewhere)}
 
-        def take(result: ReadResult) -> None:
+        def pass_on_once(result: ReadResult) -> None:
             if result.id in unanswered:  # while a node changes its manager, both may have a session
                 unanswered.remove(result.id)
                 found(result)
 
         reads = partial(NodeReads, method=read.method, timeout=timeout, volume_reports=read.is_reported)
-        batches = [reads(items=items) for items in _batches(elsewhere)]
-        tasks = [asyncio.create_task(_ask_manager(other, each, take)) for other in self.others() for each in batches]
+        batches = [reads(items=items) for items in _split_by_size(elsewhere)]
+        tasks = [
+            asyncio.create_task(_ask_manager(other, each, pass_on_once)) for other in self.others() for each in batches
+        ]
         try:
-            await self._local.ask(reads(items=here), take)
+            await self._local.ask(reads(items=here), pass_on_once)
             waiting = set(tasks)
             while waiting and unanswered:
                 _, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
@@ -95,7 +99,7 @@ class SessionReads(SessionReadsServicer):
     async def Read(self, request: NodeReads, context: Any) -> AsyncIterator[ReadResults]:
         async with contextlib.aclosing(in_parts(partial(self._local.ask, request), BATCH_INTERVAL)) as parts:
             async for results, _ in parts:
-                for batch in list(_batches(results)) or [[]]:
+                for batch in list(_split_by_size(results)) or [[]]:
                     yield ReadResults(results=batch)
 
 
@@ -114,8 +118,8 @@ async def _ask_manager(channel: grpc.aio.Channel, reads: NodeReads, found: Calla
         call.cancel()
 
 
-def _batches[PartT: (NodeReads.Item, ReadResult)](parts: Iterable[PartT]) -> Iterator[list[PartT]]:
-    """Splits the parts so that each list fits into a message."""
+def _split_by_size[PartT: (NodeReads.Item, ReadResult)](parts: Iterable[PartT]) -> Iterator[list[PartT]]:
+    """Splits requests or results into lists that each fit into one gRPC message."""
     batch: list[PartT] = []
     size = 0
     for part in parts:

@@ -4,11 +4,12 @@
 
 * the sessions that began, ended, or were refused;
 * the nodes that were heard, up to four times per heartbeat period. An empty list is the follower's own heartbeat;
-* the index that each agent has programmed;
+* the log index up to which each agent has applied the changes of endpoints;
 * statuses in batches, with a few batches in flight at a time.
 
-The leader sends acknowledgements, the watermark, sessions that must end, and its own heartbeats. If the stream
-breaks, the follower announces everything again on the next one. `server` is the leader's end of the stream.
+The leader sends acknowledgements, sessions that must end, its own heartbeats, and the *watermark*: the index up to which
+all live nodes have applied those changes. If the stream breaks, the follower announces everything again on the next one.
+`server` is the leader's end of the stream.
 
 A busy manager reads only a few messages of a stream each second. So queued messages are bundled.
 """
@@ -41,7 +42,7 @@ from orchestrator.core.dispatcher.sessions.statuses import StatusBatch
 log = logging.getLogger(__name__)
 
 STATUS_BATCH_DELAY = 0.002  # seconds in which a follower batches statuses; the leader batches them again
-ACK_INTERVAL = 0.02  # seconds between two messages with programmed indexes, after a burst
+ACK_INTERVAL = 0.02  # seconds between two messages with applied indexes, after a burst
 MAX_IN_FLIGHT = 3  # unacknowledged batches of statuses
 SILENCE_TIMEOUT = 3.0  # seconds by which the leader's heartbeat may be late, before the stream is reopened
 SILENCE_ELECTIONS = 3.0  # the same in election timeouts; the longer time applies, and at least a heartbeat period
@@ -61,13 +62,13 @@ class RelayClient:
         self._rng = rng
         self._queue: asyncio.Queue[dispatcher.RelayUp] | None = None
         self._heard: set[str] = set()
-        self._beat = Alarm(self._send_alive)
+        self._beat = Alarm(self._send_heartbeat)
         self._beat_sent_at = self._beat_due_at = -math.inf  # by the event loop's clock; none is due without a stream
         self._advanced = Pulse()  # the store's index may have risen
-        self._programmed: dict[str, int] = {}
+        self._applied_indexes: dict[str, int] = {}
         self._watermark = 0
         self._responded = asyncio.Event()
-        self._programmed_waiting = asyncio.Event()
+        self._applied_indexes_waiting = asyncio.Event()
         self._statuses_waiting = asyncio.Event()
         self._batches: list[StatusBatch] = []  # sent but not acknowledged, in order
         self._batch_done = asyncio.Event()
@@ -111,11 +112,11 @@ class RelayClient:
         self._send(dispatcher.RelayUp(lease_request=relayed))
 
     def changes_applied(self, node_id: str, index: int) -> None:
-        self._programmed[node_id] = index
-        self._programmed_waiting.set()
+        self._applied_indexes[node_id] = index
+        self._applied_indexes_waiting.set()
 
     def assignments_changed(self, diff: AssignmentDiff | None) -> None:
-        self._advanced.beat()  # the leader has its own mirrors, and needs no more
+        self._advanced.beat()  # the leader computes the assignments itself
 
     def statuses_queued(self) -> None:
         self._statuses_waiting.set()
@@ -151,7 +152,7 @@ class RelayClient:
                 await self._relay()
             except Unavailable as error:
                 raise_if_cancelled()
-                log.info("the relay to the leader broke, reconnecting: %s", error)
+                log.info("lost the connection that passes the agents' reports to the leader; reconnecting: %s", error)
             if self._hub.clock.monotonic() - began > silence_timeout(self._hub):
                 delays = _BACKOFF.delays(self._rng)
             await asyncio.sleep(next(delays))
@@ -163,20 +164,20 @@ class RelayClient:
         self._send(dispatcher.RelayUp(hello=dispatcher.RelayHello(manager_id=self._hub.node_id)))
         for session in self._hub.sessions():
             self._send(self._session_message(session, resumed=True))
-            self._programmed[session.node_id] = session.applied_index(self._hub.assignments.index)
+            self._applied_indexes[session.node_id] = session.applied_index(self._hub.assignments.index)
             self._heard.add(session.node_id)
-        self._programmed_waiting.set()
+        self._applied_indexes_waiting.set()
         try:
             async with self._open_channel() as channel:
-                call = start_call(DispatcherRelayStub(channel).Relay, self._outgoing(queue))
-                await self._exchange(call)
+                call = start_call(DispatcherRelayStub(channel).Relay, self._outgoing_messages(queue))
+                await self._send_and_receive(call)
         finally:
             self._queue = None
             for batch in reversed(self._batches):  # newest first, so that newer statuses win
                 self._hub.statuses.requeue(batch)
             self._batches.clear()
 
-    async def _outgoing(self, queue: asyncio.Queue[dispatcher.RelayUp]) -> AsyncIterator[dispatcher.RelayUp]:
+    async def _outgoing_messages(self, queue: asyncio.Queue[dispatcher.RelayUp]) -> AsyncIterator[dispatcher.RelayUp]:
         yield await queue.get()  # the hello
         await self._responded.wait()
         while True:
@@ -187,14 +188,14 @@ class RelayClient:
                 size += message.more[-1].ByteSize()
             yield message
 
-    async def _exchange(self, call: Any) -> None:
+    async def _send_and_receive(self, call: Any) -> None:
         """Sends and receives until the stream breaks. Raises Unavailable."""
         try:
             async with asyncio.TaskGroup() as group:
-                self._send_alive()
-                loops = self._send_programmed, self._repeat_programmed, self._send_statuses
+                self._send_heartbeat()
+                loops = self._send_applied_indexes, self._repeat_applied_indexes, self._send_statuses
                 senders = [group.create_task(loop()) for loop in loops]
-                reason = await self._receive(call)
+                reason = await self._receive_messages(call)
                 for sender in senders:
                     sender.cancel()
         finally:
@@ -203,7 +204,7 @@ class RelayClient:
             call.cancel()
         raise Unavailable(reason)
 
-    async def _receive(self, call: Any) -> str:
+    async def _receive_messages(self, call: Any) -> str:
         """Handles the leader's messages. Returns why the stream ended."""
         timeout = silence_timeout(self._hub)
         try:
@@ -212,10 +213,10 @@ class RelayClient:
                 async with asyncio.timeout(timeout):
                     message = await call.read()
                 if message is grpc.aio.EOF:
-                    return "the leader ended the relay"
+                    return "the leader closed the connection"
                 self._responded.set()
                 for each in (message, *message.more):
-                    self._take(each)
+                    self._handle_message(each)
         except TimeoutError:
             return f"the leader was silent for {timeout:g} s"
         except grpc.aio.AioRpcError as error:
@@ -223,9 +224,9 @@ class RelayClient:
             if isinstance(refusal, PermissionDenied | NodeRemoved):
                 self._hub.end_sessions_after_demotion()
             return str(refusal)
-        return "the leader did not read the relay for too long"
+        return f"{MAXIMUM_QUEUE} messages were waiting for the leader to read them"
 
-    def _take(self, message: dispatcher.RelayDown) -> None:
+    def _handle_message(self, message: dispatcher.RelayDown) -> None:
         match message.WhichOneof("message"):
             case "status_ack":
                 while self._batches and self._batches[0].number <= message.status_ack.sequence:
@@ -247,10 +248,10 @@ class RelayClient:
             case _:
                 pass  # a message of a newer version
 
-    def _send_alive(self) -> None:
+    def _send_heartbeat(self) -> None:
         """Tells the leader which nodes were heard, and schedules the next heartbeat.
 
-        `heartbeat_received` may move that heartbeat to an earlier time.
+        A heartbeat from a node may move that heartbeat to an earlier time.
         """
         self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
         self._heard.clear()
@@ -259,7 +260,7 @@ class RelayClient:
         self._beat_due_at = self._beat_sent_at + pause
         self._beat.set(pause)
 
-    async def _repeat_programmed(self) -> None:
+    async def _repeat_applied_indexes(self) -> None:
         """Repeats the index that each agent has applied, for as long as the leader's watermark is behind the store.
 
         The leader may expect a later index from a node than the one that this manager sent to the node. So the reported
@@ -278,13 +279,13 @@ class RelayClient:
     def _is_watermark_behind(self) -> bool:
         return self._watermark < self._hub.catch_up_with_store()
 
-    async def _send_programmed(self) -> None:
+    async def _send_applied_indexes(self) -> None:
         pace = Pace(ACK_INTERVAL)
         while True:
-            await self._programmed_waiting.wait()
-            self._programmed_waiting.clear()
-            acks = [dispatcher.RelayAcks.Ack(node_id=id_, index=index) for id_, index in self._programmed.items()]
-            self._programmed.clear()
+            await self._applied_indexes_waiting.wait()
+            self._applied_indexes_waiting.clear()
+            acks = [dispatcher.RelayAcks.Ack(node_id=id_, index=index) for id_, index in self._applied_indexes.items()]
+            self._applied_indexes.clear()
             if acks:
                 self._send(dispatcher.RelayUp(acks=dispatcher.RelayAcks(acks=acks)))
                 await pace.pause()
@@ -307,4 +308,5 @@ class RelayClient:
 
 
 def silence_timeout(hub: Dispatcher) -> float:
+    """Seconds for which one end of the stream between a follower and the leader waits for the other before it gives up."""
     return LEADER_BEAT + max(SILENCE_TIMEOUT, SILENCE_ELECTIONS * hub.election_timeout(), hub.period)

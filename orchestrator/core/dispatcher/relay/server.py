@@ -1,4 +1,4 @@
-"""The leader's end of the streams on which followers relay their sessions (see `client`)."""
+"""The leader's end of the *relays*: the streams on which followers pass on the reports of their agents (see `client`)."""
 
 import asyncio
 import itertools
@@ -41,26 +41,26 @@ class RelayConnection:
         self._period = 0.0
 
     def acknowledge_statuses(self, sequence: int) -> None:
-        self._put(dispatcher.RelayDown(status_ack=dispatcher.StatusAck(sequence=sequence)))
+        self._queue_message(dispatcher.RelayDown(status_ack=dispatcher.StatusAck(sequence=sequence)))
 
     def send_watermark(self, index: int) -> None:
-        self._put(dispatcher.RelayDown(watermark=dispatcher.Watermark(index=index)))
+        self._queue_message(dispatcher.RelayDown(watermark=dispatcher.Watermark(index=index)))
 
     def end_session(self, node_id: str, session_id: str, end: dispatcher.SessionEnd) -> None:
         superseded = dispatcher.RelaySupersede(node_id=node_id, session_id=session_id, end=end)
-        self._put(dispatcher.RelayDown(supersede=superseded))
+        self._queue_message(dispatcher.RelayDown(supersede=superseded))
 
     def send_leases(self, session_id: str, leases: dispatcher.Leases) -> None:
-        self._put(dispatcher.RelayDown(leases=dispatcher.RelayLeases(session_id=session_id, leases=leases)))
+        self._queue_message(dispatcher.RelayDown(leases=dispatcher.RelayLeases(session_id=session_id, leases=leases)))
 
     def send_heartbeat(self, period: float, now: float) -> None:
         if period != self._period:
             self._period = period
-            self._put(dispatcher.RelayDown(heartbeat_period=duration(period)))
+            self._queue_message(dispatcher.RelayDown(heartbeat_period=duration(period)))
         else:
-            self._put(dispatcher.RelayDown(leader_alive=timestamp(now)))
+            self._queue_message(dispatcher.RelayDown(leader_alive=timestamp(now)))
 
-    def _put(self, message: dispatcher.RelayDown) -> None:
+    def _queue_message(self, message: dispatcher.RelayDown) -> None:
         if self.queue.qsize() < MAXIMUM_QUEUE:
             self.queue.put_nowait(message)
         else:
@@ -90,30 +90,32 @@ class RelayServicer(DispatcherRelayServicer):
     ) -> AsyncIterator[dispatcher.RelayDown]:
         leader = self._leader()
         if leader is None:
-            raise NotLeader("this manager does not lead; relay to the leader")
+            raise NotLeader("this manager is not the leader; send the agents' reports to the leader")
         try:
             async with asyncio.timeout(silence_timeout(self._hub)):
                 first = await anext(requests)
         except (TimeoutError, StopAsyncIteration) as error:
-            raise InvalidArgument("the relay began without a hello") from error
+            raise InvalidArgument("the follower did not send its first message (hello) in time") from error
         manager_id = current_peer().name
         if first.WhichOneof("message") != "hello":
-            raise InvalidArgument("a relay begins with a hello")
+            raise InvalidArgument("the first message of a follower must be its hello")
         if first.hello.manager_id != manager_id:
-            raise PermissionDenied(f"manager {manager_id} may not relay as {first.hello.manager_id}")
+            raise PermissionDenied(
+                f"manager {manager_id} may not send reports in the name of manager {first.hello.manager_id}"
+            )
         connection = RelayConnection(manager_id, next(self._numbers))
         leader.relay_opened(connection)
-        reader = asyncio.create_task(self._read(leader, connection, requests))
+        reader = asyncio.create_task(self._read_messages(leader, connection, requests))
         try:
             while (message := await connection.queue.get()) is not None and self._leader() is leader:
                 message.more.extend(connection.take_queued_messages())
                 yield message
-            raise NotLeader("this relay ended; open another one")
+            raise NotLeader("the leader closed this connection, or is no longer the leader; connect again")
         finally:
             leader.relay_closed(connection)
             await cancel_and_wait(reader)
 
-    async def _read(
+    async def _read_messages(
         self, leader: LeaderSide, connection: RelayConnection, requests: AsyncIterator[dispatcher.RelayUp]
     ) -> None:
         def note_silence() -> None:
@@ -130,10 +132,14 @@ class RelayServicer(DispatcherRelayServicer):
             expect_message()
             async for message in requests:
                 for each in (message, *message.more):
-                    self._take(leader, connection, each)
+                    self._handle_message(leader, connection, each)
                 expect_message()
         except ResourceExhausted as error:
-            log.warning("the relay of manager %s ends: %s", connection.manager_id, error)
+            log.warning(
+                "closing the connection on which manager %s passes on its agents' reports: %s",
+                connection.manager_id,
+                error,
+            )
         except Exception:
             log.exception("cannot handle a message that manager %s relayed", connection.manager_id)
             raise
@@ -142,7 +148,7 @@ class RelayServicer(DispatcherRelayServicer):
             silent.cancel()
             connection.close()
 
-    def _take(self, leader: LeaderSide, connection: RelayConnection, message: dispatcher.RelayUp) -> None:
+    def _handle_message(self, leader: LeaderSide, connection: RelayConnection, message: dispatcher.RelayUp) -> None:
         manager_id = connection.manager_id
         match message.WhichOneof("message"):
             case "session":
@@ -163,12 +169,12 @@ class RelayServicer(DispatcherRelayServicer):
                 for ack in message.acks.acks:
                     leader.changes_applied(ack.node_id, ack.index)
             case "statuses":
-                self._offer(reporter_name_of_relay(connection), message.statuses)
+                self._queue_statuses(reporter_name_of_relay(connection), message.statuses)
                 leader.statuses_queued()
             case _:
                 pass  # a message of a newer version
 
-    def _offer(self, reporter: str, statuses: dispatcher.RelayStatuses) -> None:
+    def _queue_statuses(self, reporter: str, statuses: dispatcher.RelayStatuses) -> None:
         for part in statuses.nodes:
             self._hub.statuses.add_report(reporter, statuses.sequence, part.node_id, part.updates)
         if not statuses.nodes:

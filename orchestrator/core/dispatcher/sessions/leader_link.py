@@ -1,4 +1,4 @@
-"""An *uplink* takes the reports of a manager's sessions to the leader.
+"""A *leader link* takes the reports of a manager's sessions to the Raft leader.
 
 On the leader it is `LeaderSide`, on a follower `RelayClient`. The dispatcher replaces it if the leader changes.
 """
@@ -13,7 +13,7 @@ from orchestrator.core.consensus import Leadership
 from orchestrator.core.dispatcher.assignments.diff import AssignmentDiff
 from orchestrator.core.dispatcher.sessions.session import AgentSession
 
-RETRY = 0.5  # seconds to wait after an uplink failed
+RETRY = 0.5  # seconds to wait after a leader link failed
 
 
 class LeaderLink(Protocol):
@@ -23,7 +23,7 @@ class LeaderLink(Protocol):
         """Passes on the reports until it is cancelled."""
 
     def session_started(self, session: AgentSession, *, resumed: bool) -> None:
-        """Reports that a session began. `resumed` is set if it began before this uplink existed."""
+        """Reports that a session began. `resumed` is set if it began before this link existed."""
 
     def session_ended(self, session: AgentSession) -> None: ...
 
@@ -31,21 +31,21 @@ class LeaderLink(Protocol):
         """Reports that the node got no session, because its version is too old."""
 
     def node_leaving(self, session: AgentSession) -> None:
-        """The node announced in this session that it leaves the swarm."""
+        """Reports that the node has announced in this session that it leaves the swarm."""
 
     def description_changed(self, session: AgentSession) -> None:
-        """The node's description changed during the session."""
+        """Reports that the node's description changed during the session."""
 
     def heartbeat_received(self, node_id: str) -> None: ...
 
     def lease_requested(self, session: AgentSession, request: int) -> None:
-        """The node asks for the leases of its volumes and singletons."""
+        """Reports that the node asks for its leases: the permission to keep running tasks that must never run twice."""
 
     def changes_applied(self, node_id: str, index: int) -> None:
-        """Reports that the node has applied every change up to `index`."""
+        """Reports that the node has applied all changes of endpoints and routes up to the log index `index`."""
 
     def assignments_changed(self, diff: AssignmentDiff | None) -> None:
-        """Reports that the mirrors changed. `diff` is None if they were rebuilt."""
+        """Reports that the nodes' assignments changed. `diff` is None if they were computed anew."""
 
     def statuses_queued(self) -> None:
         """Signals that the status queue is not empty."""
@@ -54,7 +54,7 @@ class LeaderLink(Protocol):
 async def run_until_leadership_changes(
     known: Leadership, work: Coroutine[Any, Any, None] | None, current: Callable[[], Leadership], changed: asyncio.Event
 ) -> None:
-    """Runs `work` until the leadership differs from `known`, then cancels it.
+    """Runs `work` until the leader, or its readiness, is no longer that of `known`. Then it cancels `work`.
 
     If `work` fails first, its error is raised. If it returns first, this function returns after at most RETRY seconds.
     """

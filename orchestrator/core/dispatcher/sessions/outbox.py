@@ -1,12 +1,12 @@
 """Collects and merges the messages for one agent.
 
-Its size is bounded:
+A *read* is a read-only request to the agent. The size of an outbox is bounded:
 
 * Only the newest acknowledgement, watermark, leases and settings are kept.
 * A read that is cancelled before it was sent is dropped.
-* Changes of the mirror are kept by key, so a key that changed twice is sent once.
-* If more than `LIMIT_BYTES` of changes wait for a slow agent, they are dropped. The agent gets its complete mirror
-  instead, which is built when it can be sent.
+* Changes of the assignments are kept by key, so a key that changed twice is sent once.
+* If more than `LIMIT_BYTES` of changes wait for a slow agent, they are dropped. The agent gets all its assignments
+  instead, which are serialized when they can be sent.
 
 `take_messages` returns the messages in a safe order. The start comes first and the end last, and a watermark follows the
 assignments that it refers to.
@@ -25,17 +25,17 @@ from orchestrator.core.dispatcher.assignments.wire import Fragments
 
 LIMIT_BYTES = 4 << 20
 
-type CompleteMirror = Callable[[], tuple[int, int, Sequence[bytes]]]  # → (epoch, index, fragments)
+type SerializeAllAssignments = Callable[[], tuple[int, int, Sequence[bytes]]]  # → (epoch, index, fragments)
 
 
 class Outbox:
     """Collects and merges the messages for one agent.
 
-    `complete` builds the agent's complete mirror from the current state. `enqueue(outbox, urgent)` asks for a call of
-    `allow_sending`."""
+    `complete` serializes all of the agent's assignments from the current state. `enqueue(outbox, urgent)` asks for a call
+    of `allow_sending`."""
 
     def __init__(
-        self, start: dispatcher.SessionStart, complete: CompleteMirror, enqueue: Callable[[Outbox, bool], None]
+        self, start: dispatcher.SessionStart, complete: SerializeAllAssignments, enqueue: Callable[[Outbox, bool], None]
     ) -> None:
         self._enqueue = enqueue
         self._same_endpoints = True
@@ -71,7 +71,7 @@ class Outbox:
     ) -> None:
         """Queues changes of the agent's assignments up to `index`. Call this in the order of the indexes."""
         if self._complete:
-            return  # the complete mirror will include these changes
+            return  # the full set of assignments will include these changes
         self._position = (epoch, index)
         self._same_endpoints &= same_endpoints
         self._changes.update(changes)
@@ -107,6 +107,7 @@ class Outbox:
             self._enqueue(self, True)
 
     def queue_read(self, read: dispatcher.AgentRead) -> None:
+        """Queues a read-only request for the agent. A cancellation removes the request if it has not been sent yet."""
         if read.cancel and read.id in self._reads:
             del self._reads[read.id]
         else:
@@ -120,7 +121,7 @@ class Outbox:
         self.allow_sending()
 
     def close(self) -> None:
-        """Drops `complete`, whose reference cycle would keep the session in memory. Call this when the stream has ended."""
+        """Drops the callback `complete`, whose reference cycle would keep the session in memory after its stream has ended."""
         del self._make_complete
 
     async def next_messages(self) -> list[bytes]:
@@ -148,7 +149,7 @@ class Outbox:
         if self._leases is not None:
             yield dispatcher.ManagerMessage(leases=self._leases).SerializeToString()
             self._leases = None
-        yield from self._assignments()
+        yield from self._take_assignments()
         if self._acknowledged:
             ack = dispatcher.StatusAck(sequence=self._acknowledged)
             self._acknowledged = 0
@@ -160,7 +161,7 @@ class Outbox:
         for id_ in list(self._reads):
             yield dispatcher.ManagerMessage(read=self._reads.pop(id_)).SerializeToString()
 
-    def _assignments(self) -> Iterator[bytes]:
+    def _take_assignments(self) -> Iterator[bytes]:
         if self._complete:
             epoch, index, fragments = self._make_complete()  # includes changes that arrive meanwhile
             self._complete, self._position, self._sent_watermark = False, (epoch, index), 0

@@ -20,20 +20,20 @@ _CONTAINER_ID = re.compile("[0-9a-f]{64}")
 
 
 def check_hello(hello: dispatcher.SessionHello) -> None:
-    """Raises InvalidArgument if the hello is malformed or too large."""
+    """Raises InvalidArgument if the agent's first message (its *hello*) is malformed or too large."""
     if not 0 < len(hello.boot_id) <= MAX_WORD:
-        raise InvalidArgument("a session begins with a hello that names the agent's boot")
+        raise InvalidArgument(f"the agent's first message must have a boot id of 1 to {MAX_WORD} characters")
     check_description(hello.description)
 
 
 def check_description(description: types.NodeDescription) -> None:
-    """Fits the description to the limits, in place. Raises InvalidArgument if it is malformed or still too large."""
+    """Shortens a node's description in place. Raises InvalidArgument if it is malformed or still too large."""
     description.CopyFrom(fit_description(description))
     _drop_invalid_volumes(description)
     if description.ByteSize() > MAX_DESCRIPTION_BYTES:
         raise InvalidArgument(
-            f"the node's description is {description.ByteSize()} bytes large, {MAX_DESCRIPTION_BYTES} are allowed; give the "
-            "node fewer or shorter labels"
+            f"the node's description has {description.ByteSize()} bytes, but the limit is {MAX_DESCRIPTION_BYTES}; "
+            "give the node fewer or shorter labels"
         )
     if len(description.hostname) > MAX_WORD:
         raise InvalidArgument(f"the host's name must have at most {MAX_WORD} characters")
@@ -53,7 +53,7 @@ def check_description(description: types.NodeDescription) -> None:
 def _drop_invalid_volumes(description: types.NodeDescription) -> None:
     """Removes the reported volumes whose names are invalid.
 
-    A drain or a pattern sends a reported name to other nodes, which make a path of it."""
+    The managers may send a reported name to other nodes, for a move or a copy, and these use it in a file path."""
     for reports in (description.used_volumes, description.volumes, description.contents):
         for position in reversed(range(len(reports))):
             if not may_be_volume_name(reports[position].name):
@@ -62,7 +62,7 @@ def _drop_invalid_volumes(description: types.NodeDescription) -> None:
 
 
 def _displayed_texts(description: types.NodeDescription) -> Iterator[tuple[str, str]]:
-    """The texts of a description that commands show and other programs read."""
+    """Yields the title and the value of each text in a node's description that commands show or other programs read."""
     yield "host name", description.hostname
     yield "system", f"{description.os} {description.architecture}"
     yield "kernel version", description.kernel

@@ -1,7 +1,8 @@
 """Decides when each session may send. Nothing else delays a message to an agent. Pure: the time is passed in.
 
-A message costs the manager and the agent far more than a task in it. So the queue holds sessions, each at most once, and
-a session sends all that its outbox has collected meanwhile. Sessions leave the queue in rounds:
+Each message costs the manager and the agent far more than one more task in a message does. So the queue holds sessions,
+each at most once, and a session sends all that its outbox has collected meanwhile. Sessions leave the queue in groups,
+called *rounds*:
 
 * **Urgent** messages all leave in the next round. It starts at once, unless the manager has exceeded `RATE`.
 * **Bulk** messages join a round every `BULK_INTERVAL`. During a large deployment (`throttle`) they wait for its end,
@@ -29,7 +30,7 @@ MAX_PAUSE = 0.5  # seconds between two rounds, however far the rate is exceeded
 THROTTLED_RATE = 100  # sessions beyond BURST that make bulk messages wait one second more during a large deployment
 BULK_INTERVAL = 0.2  # seconds
 MAX_BULK_WAIT = 10.0  # seconds
-THROTTLE_TIMEOUT = 0.4  # seconds after its last part at which a large deployment counts as complete
+THROTTLE_TIMEOUT = 0.4  # seconds after its last part at which a large deployment is taken to be complete
 BATCH = 50  # sessions; writing to them takes about 20 ms
 
 
@@ -71,7 +72,7 @@ class SendQueue[K: Hashable]:
         if self._urgent:
             return self._next_round
         if self._bulk:
-            return max(self._next_round, self._bulk_at())
+            return max(self._next_round, self._bulk_ready_at())
         return math.inf
 
     def take(self, now: float) -> list[K]:
@@ -84,14 +85,14 @@ class SendQueue[K: Hashable]:
             self._next_round = min(paid_at, now + MAX_PAUSE)
         return [self._released.popitem(last=False)[0] for _ in range(min(BATCH, len(self._released)))]
 
-    def _bulk_at(self) -> float:
+    def _bulk_ready_at(self) -> float:
         """The time from which the messages that are not urgent may be sent. At least one must be queued."""
         oldest = next(iter(self._bulk.values()))
         held_until = min(self._throttled_until, oldest + (len(self._bulk) - BURST) / THROTTLED_RATE)
         return min(max(self._next_bulk, held_until), oldest + MAX_BULK_WAIT)
 
     def _take_bulk(self, now: float) -> list[K]:
-        if not self._bulk or now < self._bulk_at():
+        if not self._bulk or now < self._bulk_ready_at():
             return []
         sessions, self._bulk, self._next_bulk = list(self._bulk), OrderedDict(), now + BULK_INTERVAL
         return sessions

@@ -14,30 +14,31 @@ from orchestrator.core.dispatcher.assignments.samples import SampleReader
 from orchestrator.core.dispatcher.assignments.sections import Digests
 from orchestrator.core.dispatcher.sessions.outbox import Outbox
 
-NO_MANAGER = "this node is no manager any more; try another one"
+NO_MANAGER = "this node is no longer a manager; try another manager"
+NO_LEADER = "this manager has no contact with a leader; try another manager"
 MAX_NAME = 200  # characters of a section's name or bytes of its digest; longer ones cannot match
 
 
 def wanted_large_services(interest: dispatcher.Interest) -> set[str]:
-    """The names (`NETWORK/SERVICE`) of the large services whose endpoints the agent wants in full."""
+    """The names (`NETWORK/SERVICE`) of the services for which the agent asks for all endpoints, instead of a sample."""
     return {name[:MAX_NAME] for name in interest.services[:MAX_WANTED]}
 
 
 @dataclass
 class AgentSession:
-    """One agent's stream, for as long as it is open."""
+    """The manager's state for one agent's gRPC stream, for as long as the stream is open."""
 
     node_id: str
     session_id: str
     hello: dispatcher.SessionHello
     outbox: Outbox
-    held: Digests = field(init=False)  # the sections that the agent holds
+    held: Digests = field(init=False)  # of the sets of objects that the agent had when it connected
     acknowledged: int = 0  # the last index that the agent acknowledged
     index_to_acknowledge: int = 0  # the last sent index that changed its endpoint table
     settings: dispatcher.SessionSettings = field(default_factory=dispatcher.SessionSettings)
     leaving: bool = False  # the node leaves the swarm, but still reports how its tasks end
-    reads: dict[int, Callable[[dispatcher.ReadResult], None]] = field(default_factory=dict)  # who waits for each
-    volumes: bytes | None = None  # see `VolumeReport`
+    reads: dict[int, Callable[[dispatcher.ReadResult], None]] = field(default_factory=dict)  # callbacks, by request id
+    volumes: bytes | None = None  # the agent's last list of its volumes, serialized (`VolumeReport`)
 
     def __post_init__(self) -> None:
         self.store_volume_report(self.hello.volume_report)
@@ -68,5 +69,8 @@ class AgentSession:
             take(result)
 
     def applied_index(self, index: int) -> int:
-        """The index up to which the agent has applied all changes. `index` is the current index of the mirrors."""
+        """The log index up to which the agent has applied all changes of endpoints.
+
+        `index` is the newest index. It is returned if the agent has acknowledged every change that it was sent.
+        """
         return index if self.acknowledged >= self.index_to_acknowledge else self.acknowledged

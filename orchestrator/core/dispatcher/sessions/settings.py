@@ -28,10 +28,10 @@ class SettingsSource:
     def update(self, snapshot: Snapshot, period: float) -> bool:
         """Takes a new snapshot and period. Returns whether the common part changed, which affects every session."""
         self._nodes = snapshot.nodes  # not the snapshot, whose tasks would stay in memory
-        before, self._common = self._common, self._make_common(snapshot, period)
+        before, self._common = self._common, self._make_common_settings(snapshot, period)
         return self._common != before
 
-    def _make_common(self, snapshot: Snapshot, period: float) -> dispatcher.SessionSettings:
+    def _make_common_settings(self, snapshot: Snapshot, period: float) -> dispatcher.SessionSettings:
         common = dispatcher.SessionSettings(
             heartbeat_period=duration(period),
             keepalive_period=duration(KEEPALIVE_PERIODS * period),

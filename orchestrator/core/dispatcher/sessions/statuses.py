@@ -67,19 +67,22 @@ class StatusQueue:
         """
         if len(self._pending) >= self.capacity:
             raise ResourceExhausted(
-                f"{len(self._pending)} task statuses wait to be committed; this manager takes more when they are"
+                f"{len(self._pending)} task statuses are still waiting to be committed on this manager; try again later"
             )
         for update in updates:
-            self._merge(update.task_id, node_id, shorten_status(update.status))
+            self._keep_newer_status(update.task_id, node_id, shorten_status(update.status))
         self._sequences[reporter] = max(sequence, self._sequences.get(reporter, 0))
 
-    def _merge(self, task_id: str, node_id: str, status: types.TaskStatus) -> None:
+    def _keep_newer_status(self, task_id: str, node_id: str, status: types.TaskStatus) -> None:
         known = self._pending.get((task_id, node_id))
         if known is None or known.state <= status.state:
             self._pending[task_id, node_id] = status
 
     def take(self) -> StatusBatch:
-        """Removes and returns the next batch. Only a batch that empties the queue acknowledges reports."""
+        """Removes and returns the next batch of statuses.
+
+        Only a batch that empties the queue has sequence numbers to acknowledge, because a report may be split over batches.
+        """
         self._numbers += 1
         fitting = self._next_batch_size()
         if fitting == len(self._pending):
@@ -100,10 +103,10 @@ class StatusQueue:
         return number
 
     def requeue(self, batch: StatusBatch) -> None:
-        """Returns a batch that was not committed to the queue. Newer statuses stay."""
+        """Puts a batch that was not committed back into the queue. It does not replace newer statuses of the same tasks."""
         newer, self._pending = self._pending, batch.statuses
         for (task_id, node_id), status in newer.items():
-            self._merge(task_id, node_id, status)
+            self._keep_newer_status(task_id, node_id, status)
         for reporter, sequence in batch.sequences.items():
             self._sequences[reporter] = max(sequence, self._sequences.get(reporter, 0))
 
@@ -125,13 +128,15 @@ def status_changes(snapshot: Snapshot, batch: StatusBatch) -> list[SetTaskStatus
         if task.status.state == types.TASK_STATE_ORPHANED:
             is_new = not task.status.stopped  # its node came back and reports how the task exited
         else:
-            is_new = status.state >= task.status.state and not states.is_ended(task) and _differs(task.status, status)
+            is_new = (
+                status.state >= task.status.state and not states.is_ended(task) and _status_differs(task.status, status)
+            )
         if is_new:
             changes.append(SetTaskStatus(task_id, status))
     return changes
 
 
-def _differs(stored: types.TaskStatus, reported: types.TaskStatus) -> bool:
+def _status_differs(stored: types.TaskStatus, reported: types.TaskStatus) -> bool:
     """Whether the reported status differs from the stored one, ignoring the fields that the store adds."""
     if stored.state != reported.state:
         return True

@@ -77,7 +77,9 @@ class ManyVolumes(VolumeWorld):
         return self.snapshot.volumes.by_name(name).home.node_id
 
     def assigned(self, node_id: str) -> list[Volume]:
-        found = VolumeLocations(STRICT).observe(self.snapshot, self.snapshot.volumes.ids(), self.snapshot.nodes.ids())
+        found = VolumeLocations(STRICT).update_locations(
+            self.snapshot, self.snapshot.volumes.ids(), self.snapshot.nodes.ids()
+        )
         return [volume for volume in self.declared() if node_id in found.get(volume.id, ((), ()))[1]]
 
     def mounted(self, *task_ids: str) -> list[str]:

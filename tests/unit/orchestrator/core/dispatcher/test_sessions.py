@@ -209,7 +209,7 @@ async def test_a_silent_node_is_down_and_one_that_comes_back_is_ready() -> None:
 
 
 async def test_a_change_of_one_node_does_not_read_all_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Fitness, "step", lambda *_: {})  # it reads them by the clock, however many have changed
+    monkeypatch.setattr(Fitness, "judge_nodes", lambda *_: {})  # it reads them by the clock, however many have changed
     world = await initialized()
     async with (
         swarm_of(world.store, "m1") as swarm,
@@ -300,7 +300,7 @@ async def test_a_demoted_manager_sends_its_agents_away_at_once() -> None:
             await until(lambda: agent.ended is not None)
             assert agent.ended is not None
             assert agent.ended.reason == dispatcher.SESSION_END_REASON_NO_LEADER
-            assert "no manager any more" in agent.ended.message
+            assert "no longer a manager" in agent.ended.message
         async with Agent(swarm, "n1").connected(swarm.managers["m2"]) as agent:
             await until(lambda: agent.ended is not None)
             assert agent.settings is None

@@ -28,7 +28,7 @@ BUGS = [
     (task_records, "endpoints_of", lambda found, *_: found.id == "t1"),
     (kinds, "keys_used_by_task", lambda spec: spec.container.hostname == "odd"),
     (tracker, "service_endpoints_of", lambda found, *_: found.id == "web"),
-    (proxies.Proxies, "_put", lambda _, type_, id_, message: id_ == "web"),
+    (proxies.Proxies, "_put_object", lambda _, type_, id_, message: id_ == "web"),
 ]
 
 

@@ -7,7 +7,7 @@ def table(*node_ids: str) -> AcknowledgementTable:
     made = AcknowledgementTable()
     for node_id in node_ids:
         made.add_node(node_id, 10)
-        made.acknowledged(node_id, 10)
+        made.record_acknowledgement(node_id, 10)
     return made
 
 

@@ -106,9 +106,9 @@ def hello(boot_id: str = "b", **description: Any) -> dispatcher.SessionHello:
 @pytest.mark.parametrize(
     ("said", "problem"),
     [
-        (hello(boot_id=""), "names the agent's boot"),
-        (hello(boot_id="b" * 1000), "names the agent's boot"),
-        (hello(kernel="k" * 100_000), "description is"),
+        (hello(boot_id=""), "must have a boot id"),
+        (hello(boot_id="b" * 1000), "must have a boot id"),
+        (hello(kernel="k" * 100_000), "description has"),
         (hello(hostname="a\x1b[2J"), r"host name 'a\\x1b\[2J' contains control characters"),
         (hello(hostname="h" * 300), "at most 256 characters"),
         (hello(address="fe80::1%\x9b2J"), "no IP address"),
