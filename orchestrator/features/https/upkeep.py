@@ -28,7 +28,7 @@ RATE_LIMIT = "rate-limit"  # the kind of a failure whose delay nothing shortens
 type Sign = Callable[[Iterable[str]], Mapping[str, Issued]]  # with the internal CA, by domain
 
 
-def upkeep(snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: IdSource) -> list[Change]:  # noqa: C901
+def upkeep(snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: IdSource) -> list[Change]:
     """Creates, renews and removes certificates as far as that needs no ACME authority."""
     table, wanted = snapshot.table(kinds.SITE_CERTIFICATE), wanted_issuers(snapshot, directory, now)
     issued = sign([name for name, issuer in wanted.items() if _needs_internal(table.by_name(name), issuer, now)])
@@ -39,25 +39,37 @@ def upkeep(snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: I
         changed = copy_of(stored) if stored else SiteCertificate(id=ids(), spec=SiteCertificateSpec(name=domain))
         if domain in issued:
             install(changed, issued[domain], INTERNAL, now)
-        if changed.wanted_issuer != issuer:
-            for field in ("check", "failure", "retry_at", "orders"):
-                changed.ClearField(field)
-        if issuer != INTERNAL and (changed.wanted_issuer, changed.settings_digest) != (issuer, settings):
-            changed.settings_digest = settings
-            end_backoff(changed, now)
-        changed.wanted_issuer, changed.in_use = issuer, True
+        _mark_in_use(changed, issuer, settings, now)
         if changed != stored:
             changes.append(Update(changed) if stored else Create(changed))
     for stored in table:
-        if stored.spec.name in wanted:
-            continue
-        if seconds_of(stored.expires_at) <= now or stored.spec.name.endswith(THROWAWAY_ENDING):
-            changes.append(Remove(kinds.SITE_CERTIFICATE, stored.id))
-        elif stored.in_use:
-            changed = copy_of(stored)
-            changed.in_use = False
-            changes.append(Update(changed))
+        if stored.spec.name not in wanted:
+            changes += _retire_certificate(stored, now)
     return changes
+
+
+def _mark_in_use(certificate: SiteCertificate, issuer: str, settings_digest: str, now: float) -> None:
+    """Records that a route needs the certificate, and that `issuer` should sign it.
+
+    A new issuer clears the problems and orders of the old one. New ACME settings allow the next order at once."""
+    if certificate.wanted_issuer != issuer:
+        for field in ("check", "failure", "retry_at", "orders"):
+            certificate.ClearField(field)
+    if issuer != INTERNAL and (certificate.wanted_issuer, certificate.settings_digest) != (issuer, settings_digest):
+        certificate.settings_digest = settings_digest
+        end_backoff(certificate, now)
+    certificate.wanted_issuer, certificate.in_use = issuer, True
+
+
+def _retire_certificate(stored: SiteCertificate, now: float) -> list[Change]:
+    """Marks a certificate that no route needs as unused. Removes it once it has expired, or at once if it was for a test."""
+    if seconds_of(stored.expires_at) <= now or stored.spec.name.endswith(THROWAWAY_ENDING):
+        return [Remove(kinds.SITE_CERTIFICATE, stored.id)]
+    if not stored.in_use:
+        return []
+    changed = copy_of(stored)
+    changed.in_use = False
+    return [Update(changed)]
 
 
 def wanted_issuers(snapshot: Snapshot, directory: str, now: float) -> dict[str, str]:
