@@ -25,6 +25,7 @@ from orchestrator.core.store import Create, Snapshot, Update, copy_of
 from orchestrator.core.store.states import is_unplaceable, is_wanted
 from orchestrator.features.delivery.clones import proofs, removal, reports, stages
 from orchestrator.features.delivery.clones.answers import (
+    RouteVerdict,
     broken_routes,
     judge_routes,
     judge_unready_services,
@@ -174,7 +175,7 @@ def give_up(snapshot: Snapshot, id_: str, error: Exception) -> Commits:
     return [list(map(Update, running))]
 
 
-def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int], now: float, ids: IdSource) -> Commits:  # noqa: C901
+def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int], now: float, ids: IdSource) -> Commits:
     state, release = rehearsal.rehearsal, stages.awaited_release(snapshot, rehearsal)
     volumes = stack_named(snapshot, state.copy).copy.volumes
     if not is_finished(release) or any(silence_deadline(snapshot.nodes.get(each.node_id), now) for each in volumes):
@@ -191,28 +192,37 @@ def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int],
             rehearsal.steps.append(line)
         return []
     record_answers(state, judged)
-    reason = wrong.text if wrong else reports.failure_reason(snapshot, rehearsal)
     if has_served(release) and not wrong:
         lines = (*reports.passed_stage_lines(snapshot, rehearsal), *(each.text for each in judged))
         rehearsal.steps.extend(f"  {line}" for line in lines)
-    elif state.stage == Rehearsal.STAGE_PREVIOUS_CHECK:  # usual for a check that comes with its script
+    else:
+        _handle_failed_stage(snapshot, rehearsal, wrong)
+    return [] if has_outcome(rehearsal) else _begin_next_stage(snapshot, rehearsal, now, ids)
+
+
+def _handle_failed_stage(snapshot: Snapshot, rehearsal: Release, wrong: RouteVerdict | None) -> None:
+    """Records why the current stage has failed. `wrong` is the route or service that failed it, if there is one.
+
+    The rehearsal continues if only the previous release fails before the update. If the rollback fails, the rehearsal
+    ends with that result. Any other failure raises DeadlineExceeded."""
+    state = rehearsal.rehearsal
+    reason = wrong.text if wrong else reports.failure_reason(snapshot, rehearsal)
+    if state.stage == Rehearsal.STAGE_PREVIOUS_CHECK:  # usual if only the new release has the check's script
         rehearsal.steps.append(f"  {reason}")
         state.failed_checks.extend(stages.failed_checks(snapshot, rehearsal))
-    elif state.stage == Rehearsal.STAGE_PREVIOUS and not stages.only_proves_backups(
-        state
-    ):  # the new release may be the cure
+        return
+    if state.stage == Rehearsal.STAGE_PREVIOUS and not stages.only_proves_backups(state):  # the new release may fix it
         rehearsal.warnings.append(f"release {state.previous} fails on the clone: {reason}")
-    else:
-        state.failed_task_id = wrong.task_id if wrong else _failed_task_id(snapshot, release)
-        if wrong and wrong.route and state.stage == Rehearsal.STAGE_NEW:
-            is_old = state.answers.get(wrong.route) == wrong.status
-            reason += _ADVICE_FOR_SAME_STATUS if is_old else _ADVICE_FOR_NEW_STATUS
-        if state.stage not in stages.ROLLBACK_STAGES:
-            raise DeadlineExceeded(f"{proofs.NOT_PROVED}: {reason}" if state.spec.from_backups else reason)
-        rehearsal.state, state.way_back = stacks.RELEASE_STATE_SERVED, Rehearsal.WAY_BACK_FAILS
-        rehearsal.error = f"there is no way back: release {state.previous} fails on the migrated data: {reason}"
-        return []
-    return _begin_next_stage(snapshot, rehearsal, now, ids)
+        return
+    release = stages.awaited_release(snapshot, rehearsal)
+    state.failed_task_id = wrong.task_id if wrong else _failed_task_id(snapshot, release)
+    if wrong and wrong.route and state.stage == Rehearsal.STAGE_NEW:
+        is_old = state.answers.get(wrong.route) == wrong.status
+        reason += _ADVICE_FOR_SAME_STATUS if is_old else _ADVICE_FOR_NEW_STATUS
+    if state.stage not in stages.ROLLBACK_STAGES:
+        raise DeadlineExceeded(f"{proofs.NOT_PROVED}: {reason}" if state.spec.from_backups else reason)
+    rehearsal.state, state.way_back = stacks.RELEASE_STATE_SERVED, Rehearsal.WAY_BACK_FAILS
+    rehearsal.error = f"there is no way back: release {state.previous} fails on the migrated data: {reason}"
 
 
 def _end_restore(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:

@@ -1,9 +1,10 @@
 """Writes the lines of a rehearsal's report: what the rehearsal has tried, and what it has not. Pure."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from swarm.basics.clock import seconds_of
 from swarm.v1.stacks_pb2 import Rehearsal, Release
+from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.core.queries.clones import stack_named
 from orchestrator.core.queries.stacks import services_of
@@ -47,28 +48,37 @@ def passed_stage_lines(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
 
 def not_tried_lines(snapshot: Snapshot, rehearsal: Release) -> list[str]:
     """The report's lines about what a rehearsal has not tried, after its last stage."""
-    lines = [f"  {line}" for line in _not_tried(snapshot, rehearsal)]
+    lines = [f"  {line}" for line in _untried_parts(snapshot, rehearsal)]
     return lines and ["Not tried:", *lines]
 
 
-def _not_tried(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:  # noqa: C901
+def _untried_parts(snapshot: Snapshot, rehearsal: Release) -> Iterator[str]:
+    """Yields each part of the release that the rehearsal has not tried, in the form "what: why"."""
     state, specs = rehearsal.rehearsal, stages.new_specs(snapshot, rehearsal)
     if not stages.checks_of(state.spec):
         yield "the data and other pages: add a check to x-release"
-    for spec in specs:
-        name = spec.name.removeprefix(f"{rehearsal.stack}_")
-        if spec.schedule.cron:
-            yield f"{name}: a clone runs no schedules"
-        elif spec.clone.HasField("replicas"):
-            yield f"{name} with all replicas: x-clone allows {spec.clone.replicas}"
-        elif spec.ports and not spec.routes:
-            yield f"requests to {name}: it has no domain"
+    yield from _untried_services(rehearsal.stack, specs)
     if (clone := stack_named(snapshot, state.copy).copy).from_backups:
         for source in sorted({each for spec in specs for each in proofs.unrestored_data(clone, spec)}):
             yield f"a restore of {source}: it has no backups"
     for route, (spec, _) in answers.routes_of(specs).items():
         if spec.no_route_check:
             yield f"{route}: x-route-check is off"
+    yield from _untried_parts_of_rollback(state)
+
+
+def _untried_services(stack: str, specs: Iterable[ServiceSpec]) -> Iterator[str]:
+    for spec in specs:
+        name = spec.name.removeprefix(f"{stack}_")
+        if spec.schedule.cron:
+            yield f"{name}: a clone runs no schedules"
+        elif spec.clone.HasField("replicas"):
+            yield f"{name} with all replicas: x-clone allows {spec.clone.replicas}"
+        elif spec.ports and not spec.routes:
+            yield f"requests to {name}: it has no domain"
+
+
+def _untried_parts_of_rollback(state: Rehearsal) -> Iterator[str]:
     if state.stage in stages.ROLLBACK_STAGES:
         for each in (*answers.broken_routes(state), *(f"the check of {name}" for name in state.failed_checks)):
             yield f"{each} after a rollback: it failed before the update"
