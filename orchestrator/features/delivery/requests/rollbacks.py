@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterable
 from copy import deepcopy
 from dataclasses import replace
+from typing import NamedTuple
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import FailedPrecondition, InvalidArgument, NotFound
@@ -43,7 +44,7 @@ _FAILURES = (
 )
 
 
-def roll_back(  # noqa: C901
+def roll_back(
     snapshot: Snapshot,
     name: str,
     number: int,
@@ -67,41 +68,64 @@ def roll_back(  # noqa: C901
     if stack_named(snapshot, name).removing:
         raise FailedPrecondition(f'stack "{name}" is being removed; deploy it again when it is gone')
     ledger, history = Ledger(snapshot, name), ReleaseHistory(snapshot, name, ids)
-    joined = None if number else _target_of_service_rollback(history)
-    if number or not (joined or (history.releases and has_failed(history.last))):
-        history.adopt(now)
-    if not history.releases:
-        raise NotFound(f"nothing found in stack: {name}")
-    user = options.user
-    is_disarmed = not number and _should_change_nothing(ledger, history, user, now, if_failed=if_failed)
-    undoes_last = if_failed or (not number and _is_users_unserved_release(ledger, history, user))
-    if number or is_disarmed:
-        target = _require_served_release(history, number) if number else None
-    else:
-        target = joined or _default_target(history, now, undoes_last=undoes_last)
+    target, undoes_last, is_declined = _choose_target(ledger, history, number, options.user, now, if_failed=if_failed)
     if undoes_last:
         options = options_for_undoing(history.last, options)
 
     request = ledger.add(StackRequest.TRIGGER_ROLLBACK, options, now)
     options = replace(options, request=request.number)
-    # Other requests continue, and then wait because their base has changed.
-    ledger.supersede(lambda each: is_disarmed and each.actor.user == user, ledger.began(request))
+    # Other requests continue. They later wait for approval, because the rollback has changed their services.
+    ledger.supersede(lambda each: is_declined and each.actor.user == options.user, ledger.began(request))
     if target is None:
         made = unchanged_result(snapshot, name)
     else:
-        if (one_way := history.one_way_since(target)) is not None:
-            risk = f"release {one_way.number} was approved as one-way: earlier ones failed on its data in the rehearsal"
-            if not (crosses_one_way or dry_run):
-                advice = (
-                    f"deploy a fix, or return to its snapshots as `{swarmctl('status')}` says; --yes keeps today's data"
-                )
-                raise FailedPrecondition(f"{risk}; {advice}")
-            options = replace(options, warnings=[*options.warnings, risk])
+        options = _check_one_way(history, target, options, is_allowed=crosses_one_way or dry_run)
         made = beginning.roll_back(history, target, options, now, dry_run=dry_run, empty=empty)
     if ledger.source.id and target:
         record_rollback(ledger.source, target.number)
         made.release.warnings.append("a rollback pauses following; to continue: " + swarmctl("source resume {}", name))
     return made if dry_run else store_request(ledger, request, made, ids)
+
+
+class _TargetChoice(NamedTuple):
+    target: Release | None  # None if nothing is rolled back
+    undoes_last: bool = False  # the rollback undoes only the last release, and keeps later manual changes
+    is_declined: bool = False  # there is no target because `_should_change_nothing`
+
+
+def _choose_target(
+    ledger: Ledger, history: ReleaseHistory, number: int, user: str, now: float, *, if_failed: bool
+) -> _TargetChoice:
+    """Chooses the release to return to. `number` is 0 if the user has named none. Raises SwarmError.
+
+    It first records manual changes in `history` as a release, so that a later rollback can return to them. It skips that
+    if the user has named no release, and the last one has failed or a `service rollback` is running."""
+    joined = None if number else _target_of_service_rollback(history)
+    if number or not (joined or (history.releases and has_failed(history.last))):
+        history.adopt(now)
+    if not history.releases:
+        raise NotFound(f"nothing found in stack: {history.name}")
+    if number:
+        return _TargetChoice(_require_served_release(history, number))
+    undoes_last = if_failed or _is_users_unserved_release(ledger, history, user)
+    if _should_change_nothing(ledger, history, user, now, if_failed=if_failed):
+        return _TargetChoice(None, undoes_last, is_declined=True)
+    return _TargetChoice(joined or _default_target(history, now, undoes_last=undoes_last), undoes_last)
+
+
+def _check_one_way(
+    history: ReleaseHistory, target: Release, options: ReleaseOptions, *, is_allowed: bool
+) -> ReleaseOptions:
+    """Raises FailedPrecondition if the rollback to `target` would undo a one-way release, unless that `is_allowed`.
+
+    Returns `options`, with a warning if the rollback does undo one."""
+    if (one_way := history.one_way_since(target)) is None:
+        return options
+    risk = f"release {one_way.number} was approved as one-way: earlier ones failed on its data in the rehearsal"
+    if not is_allowed:
+        advice = f"deploy a fix, or return to its snapshots as `{swarmctl('status')}` says; --yes keeps today's data"
+        raise FailedPrecondition(f"{risk}; {advice}")
+    return replace(options, warnings=[*options.warnings, risk])
 
 
 def _last_request_of(ledger: Ledger, user: str) -> StackRequest:
