@@ -38,7 +38,7 @@ from orchestrator.core.services.gate import check_transaction
 from orchestrator.core.store import Change, Snapshot, Store, StoreObject, Transactions
 from orchestrator.core.store.threads import run_lookup, run_scan
 from orchestrator.core.teams.sight import visible_snapshot
-from orchestrator.features.delivery.releases.carrying import Carrier
+from orchestrator.features.delivery.releases.carrying import ReleaseRunner
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 WRITE_TIMEOUT = 10.0  # seconds to commit
@@ -96,7 +96,7 @@ class Calls(ControlServicer):
     def __post_init__(self) -> None:
         self._volumes = NodeVolumes(AgentReader(self.store, self.agent_channel, self.agent_sessions))
         self._writing = asyncio.Lock()
-        self.releases = Carrier(self.store, self.transactions, self._writing, self.clock, self.ids, self.rng)
+        self.releases = ReleaseRunner(self.store, self.transactions, self._writing, self.clock, self.ids, self.rng)
 
     async def _read(self) -> Snapshot:
         """A snapshot that contains everything that was committed before the call. Raises Unavailable."""

@@ -25,18 +25,18 @@ from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.store.threads import run_scan
 from orchestrator.features.delivery.clones.keeping import Nodes
-from orchestrator.features.delivery.releases.carrying import Carrier
+from orchestrator.features.delivery.releases.carrying import ReleaseRunner
 from orchestrator.features.delivery.releases.history import Commits, changes_to_save, end
 
 
 @dataclass
 class ReleaseSnapshots:
-    carrier: Carrier
+    runner: ReleaseRunner
     nodes: Nodes
 
     async def run(self, supervisor: Supervisor) -> None:
         """Takes the snapshots for which releases wait, until cancelled."""
-        await run_jobs(self.carrier.store, [kinds.RELEASE], self._jobs, supervisor)
+        await run_jobs(self.runner.store, [kinds.RELEASE], self._jobs, supervisor)
 
     def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
         for release in filter(are_snapshots_due, snapshot.releases):
@@ -48,7 +48,7 @@ class ReleaseSnapshots:
         with suppress(*ROUTINE):  # of the store; the job runs again
             await self._record(release, [f"Taking snapshots, because release {release.number} has no way back"])
             try:
-                lines, warnings = await self.carrier.retry(partial(self._take, release))
+                lines, warnings = await self.runner.retry(partial(self._take, release))
             except SwarmError as error:
                 await self._record(release, error=error)
             else:
@@ -56,7 +56,7 @@ class ReleaseSnapshots:
 
     async def _take(self, release: Release) -> tuple[list[str], list[str]]:
         """Returns lines for the release, and warnings."""
-        snapshot = self.carrier.store.snapshot()
+        snapshot = self.runner.store.snapshot()
         requests, warnings = await run_scan(snapshot, partial(plan_snapshots, release=release))
         if not requests:
             return ["  No local volume has data"], warnings
@@ -109,4 +109,4 @@ class ReleaseSnapshots:
             return [changes_to_save(stored, changed)]
 
         with acting_for(release.actor):
-            await self.carrier.write(record)
+            await self.runner.write(record)

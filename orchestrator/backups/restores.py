@@ -35,7 +35,7 @@ from orchestrator.core.store import Snapshot, kinds
 from orchestrator.core.store.jobs import ObjectJob, run_jobs
 from orchestrator.core.store.threads import run_scan
 from orchestrator.core.volumes.backups.schedule import repository_of
-from orchestrator.features.delivery.releases.carrying import Carrier
+from orchestrator.features.delivery.releases.carrying import ReleaseRunner
 from orchestrator.features.delivery.releases.history import Commits
 
 log = logging.getLogger(__name__)
@@ -48,24 +48,24 @@ _PASSING = (Unavailable, OutcomeUnknown, Conflict)
 
 @dataclass
 class StackRestores:
-    carrier: Carrier
+    runner: ReleaseRunner
     agent_channel: AgentChannel
     rng: random.Random
 
     async def run(self, supervisor: Supervisor) -> None:
         """Carries out the restores of stacks, until cancelled."""
-        await run_jobs(self.carrier.store, [kinds.STACK], self._jobs, supervisor)
+        await run_jobs(self.runner.store, [kinds.STACK], self._jobs, supervisor)
 
     def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
         for stack in snapshot.table(kinds.STACK):
             if is_running(stack.restore):
-                job = _Restore(self.carrier, self.agent_channel, self.rng, stack)
+                job = _Restore(self.runner, self.agent_channel, self.rng, stack)
                 yield ObjectJob(f"restore of stack {stack.spec.name}", job.run, stack.restore.id)
 
 
 @dataclass
 class _Restore:
-    carrier: Carrier
+    runner: ReleaseRunner
     agent_channel: AgentChannel
     rng: random.Random
     began_with: Stack
@@ -91,7 +91,7 @@ class _Restore:
         await asyncio.sleep(seconds)
 
     async def _attempt(self) -> None:
-        now, ids = self.carrier.clock.wall, self.carrier.ids
+        now, ids = self.runner.clock.wall, self.runner.ids
         await self._write(steps.resume)  # an earlier leader may have stopped them
         if (restore := self._stack().restore).stage != StackRestore.STAGE_STARTING:
             left = [each for each in restore.volumes if each.backup_id and not each.is_replaced]
@@ -116,7 +116,7 @@ class _Restore:
     async def _replace(
         self, entry: StackRestore.Volume, fetched: asyncio.Semaphore, may_replace: asyncio.Event
     ) -> None:
-        snapshot = self.carrier.store.snapshot()
+        snapshot = self.runner.store.snapshot()
         node = find_node(snapshot, steps.node_for(snapshot, entry))
         start = VolumeTransfer.Start(name=entry.name, restore=True, staged=True, backup_id=entry.backup_id)
         start.repository.CopyFrom(repository_of(snapshot, volume_with_backups(snapshot, entry.name)))
@@ -126,7 +126,7 @@ class _Restore:
                 return None
             fetched.release()
             await may_replace.wait()
-            return VolumeTransfer(proceed=steps.primary_for(self.carrier.store.snapshot(), entry, node.id))
+            return VolumeTransfer(proceed=steps.primary_for(self.runner.store.snapshot(), entry, node.id))
 
         method = partial(NodeVolumesStub(self.agent_channel(node)).Transfer, timeout=DATA_TIMEOUT)
         try:
@@ -135,30 +135,30 @@ class _Restore:
                 raise Unavailable("its node has not finished the restore")
         except SwarmError as error:
             raise type(error)(f"volume {entry.name}: {error}") from error
-        await self._write(partial(steps.replaced, name=entry.name, kept_as=last.aside, now=self.carrier.clock.wall()))
+        await self._write(partial(steps.replaced, name=entry.name, kept_as=last.aside, now=self.runner.clock.wall()))
 
     def _stack(self) -> Stack:
         """The stack as it is now. Raises Conflict if this restore is over. The job is then about to be cancelled."""
-        stack = self.carrier.store.snapshot().get(kinds.STACK, self.began_with.id)
+        stack = self.runner.store.snapshot().get(kinds.STACK, self.began_with.id)
         if stack is None or stack.restore.id != self.began_with.restore.id or not is_running(stack.restore):
             raise Conflict("the restore has ended")
         return stack
 
     async def _decided[T](self, decide: Callable[[Snapshot, Stack], T]) -> T:
         stack = self._stack()
-        return await run_scan(self.carrier.store.snapshot(), lambda snapshot: decide(snapshot, stack))
+        return await run_scan(self.runner.store.snapshot(), lambda snapshot: decide(snapshot, stack))
 
     async def _write(self, decide: Callable[[Snapshot, Stack], Commits]) -> None:
         async def attempt() -> None:
             commits = list(filter(None, await self._decided(decide)))
-            await run_shielded(self.carrier.commit(commits))  # the write may end this job
+            await run_shielded(self.runner.commit(commits))  # the write may end this job
 
-        async with self.carrier.writing:  # the control loop writes services and volumes without this lock
+        async with self.runner.writing:  # the control loop writes services and volumes without this lock
             await retry(attempt, backoff=CONFLICTS, rng=self.rng, on=(Conflict,))
 
     async def _until(self, is_done: Callable[[Snapshot, Stack], bool], otherwise: str) -> None:
-        deadline = self.carrier.clock.monotonic() + STEP_TIMEOUT
+        deadline = self.runner.clock.monotonic() + STEP_TIMEOUT
         while not await self._decided(is_done):
-            if self.carrier.clock.monotonic() > deadline:
+            if self.runner.clock.monotonic() > deadline:
                 raise DeadlineExceeded(f"{otherwise} within {STEP_TIMEOUT / 60:.0f} minutes")
             await asyncio.sleep(CHECK_INTERVAL)

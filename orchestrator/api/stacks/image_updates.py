@@ -181,7 +181,7 @@ def _has_other_request(snapshot: Snapshot, name: str) -> bool:
     """Whether a push or deployment is on its way, which an image update must not overtake. `status` names the wait."""
     ledger = Ledger(snapshot, name)
     held = (ledger.get(each.request) for each in open_rehearsals(snapshot, name))
-    return is_unsubmitted(ledger.push) or any(each.trigger != StackRequest.TRIGGER_IMAGE for each in held)
+    return is_unsubmitted(ledger.newest_push) or any(each.trigger != StackRequest.TRIGGER_IMAGE for each in held)
 
 
 def _last_release(snapshot: Snapshot, source: Source) -> Release:

@@ -40,7 +40,7 @@ def create_missing_keys(snapshot: Snapshot, now: float) -> list[Change]:
     changed.site_keys.ca_pem = certificate.public_bytes(serialization.Encoding.PEM)
     changed.site_keys.ca_key_pem = key_pem(key)
     changed.site_keys.acme_key_pem = key_pem(account)
-    changed.site_keys.acme_thumbprint = _thumbprint(account.public_key())
+    changed.site_keys.acme_thumbprint = _jwk_thumbprint(account.public_key())
     return [Update(changed)]
 
 
@@ -71,12 +71,17 @@ def _new_key() -> ec.EllipticCurvePrivateKey:
     return ec.generate_private_key(ec.SECP256R1())
 
 
-def _thumbprint(key: ec.EllipticCurvePublicKey) -> str:
+def _jwk_thumbprint(key: ec.EllipticCurvePublicKey) -> str:
     """The key's JWK thumbprint, as RFC 7638 defines it."""
     point = key.public_numbers()
-    members = {"crv": "P-256", "kty": "EC", "x": _base64(point.x.to_bytes(32)), "y": _base64(point.y.to_bytes(32))}
-    return _base64(hashlib.sha256(json.dumps(members, separators=(",", ":")).encode()).digest())
+    members = {
+        "crv": "P-256",
+        "kty": "EC",
+        "x": _base64url(point.x.to_bytes(32)),
+        "y": _base64url(point.y.to_bytes(32)),
+    }
+    return _base64url(hashlib.sha256(json.dumps(members, separators=(",", ":")).encode()).digest())
 
 
-def _base64(data: bytes) -> str:
+def _base64url(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).decode().rstrip("=")

@@ -77,12 +77,12 @@ class CertificateKeeper:
                     ordering = {domain: task for domain, task in ordering.items() if not task.done()}
                     due = orders.due_domains(self.store.snapshot(), checked, ordering, self.clock.wall())
                     if due.checks and (checking is None or checking.done()):
-                        checking = group.create_task(self._check(due.checks[:MAX_CHECKS], checked))
+                        checking = group.create_task(self._check_domains(due.checks[:MAX_CHECKS], checked))
                     for domain in due.orders:
                         if len(ordering) < MAX_ORDERS and (
                             job := await self._retry_write(partial(self._begin_order, domain))
                         ):
-                            ordering[domain] = group.create_task(self._order(job))
+                            ordering[domain] = group.create_task(self._order_certificate(job))
                     is_busy = bool(ordering or due.checks) or self._has_failed_checks()
                     await watch.next_within(BUSY_PERIOD if is_busy else PERIOD)
                     await asyncio.sleep(PAUSE)
@@ -92,7 +92,7 @@ class CertificateKeeper:
             each.in_use and each.HasField("check") for each in self.store.snapshot().table(kinds.SITE_CERTIFICATE)
         )
 
-    def _directory(self, snapshot: Snapshot) -> str:
+    def _directory_url(self, snapshot: Snapshot) -> str:
         return directory_of(acme_spec(snapshot), in_lab=self.in_lab)
 
     @staticmethod
@@ -115,33 +115,33 @@ class CertificateKeeper:
         snapshot = self.store.snapshot()
         if services_with_routes(snapshot) or snapshot.table(kinds.SITE_CERTIFICATE):
             await self.transactions.update(lambda newest: internal_ca.create_missing_keys(newest, self.clock.wall()))
-            await self.transactions.commit_in_parts(await asyncio.to_thread(self._upkeep, self.store.snapshot()))
+            await self.transactions.commit_in_parts(await asyncio.to_thread(self._decide_upkeep, self.store.snapshot()))
 
-    def _upkeep(self, snapshot: Snapshot) -> list[Change]:
+    def _decide_upkeep(self, snapshot: Snapshot) -> list[Change]:
         now = self.clock.wall()
         sign = partial(internal_ca.issue, require_cluster(snapshot).site_keys, now=now)
-        return upkeep(snapshot, self._directory(snapshot), now, sign=sign, ids=self.ids)
+        return upkeep(snapshot, self._directory_url(snapshot), now, sign=sign, ids=self.ids)
 
-    def _job(self, domains: Iterable[str], *, order: bool) -> AcmeJob:
+    def _new_job_for(self, domains: Iterable[str], *, order: bool) -> AcmeJob:
         """Returns a job for the ACME client that checks or orders these domains.
 
         It leaves out the domains whose issuer is no longer the swarm's authority, so the client never calls another
         authority."""
         snapshot = self.store.snapshot()
-        job = new_job(snapshot, self._directory(snapshot), order=order)
+        job = new_job(snapshot, self._directory_url(snapshot), order=order)
         for each in map(snapshot.table(kinds.SITE_CERTIFICATE).by_name, domains):
             if each is not None and each.wanted_issuer == job.spec.directory:
                 may_ask = each.issuer == job.spec.directory and not each.HasField("failure")
                 job.chains[each.spec.name] = each.chain_pem if may_ask else b""
         return job
 
-    async def _check(self, domains: list[str], checked: dict[str, float]) -> None:
-        began, job = self.clock.wall(), self._job(domains, order=False)
-        await self._run_and_record(job, orders.record_check_result)
+    async def _check_domains(self, domains: list[str], checked: dict[str, float]) -> None:
+        began, job = self.clock.wall(), self._new_job_for(domains, order=False)
+        await self._run_job_and_store_results(job, orders.record_check_result)
         checked.update(dict.fromkeys(job.chains, began))
 
     async def _begin_order(self, domain: str) -> AcmeJob | None:
-        snapshot, job = self.store.snapshot(), self._job([domain], order=True)
+        snapshot, job = self.store.snapshot(), self._new_job_for([domain], order=True)
         if not job.chains:
             return None
         changed = copy_of(snapshot.table(kinds.SITE_CERTIFICATE).named(domain)[0])
@@ -149,14 +149,14 @@ class CertificateKeeper:
         await self.transactions.commit([Update(changed)])
         return job if is_allowed else None
 
-    async def _order(self, job: AcmeJob) -> None:
-        for domain, result in (await self._run_and_record(job, orders.record_order_result)).items():
+    async def _order_certificate(self, job: AcmeJob) -> None:
+        for domain, result in (await self._run_job_and_store_results(job, orders.record_order_result)).items():
             if result.HasField("issued"):
                 log.info("got a certificate for %s", domain)
             else:
                 log.warning("the order of a certificate for %s failed: %s", domain, result.problem.problem)
 
-    async def _run_and_record(
+    async def _run_job_and_store_results(
         self, job: AcmeJob, apply: Callable[[SiteCertificate, AcmeResult, float], None]
     ) -> Mapping[str, AcmeResult]:
         """Runs the job, and stores its results unless the authority has changed meanwhile."""

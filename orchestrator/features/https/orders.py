@@ -36,7 +36,7 @@ CHECK_LIFE = 10 * MINUTE  # an order that waited longer for its turn needs a new
 
 
 @dataclass(frozen=True)
-class _Limit:
+class _RateLimit:
     """A token bucket that holds `orders` tokens, and refills steadily within `period`."""
 
     orders: int
@@ -44,39 +44,39 @@ class _Limit:
     of: str  # completes "N … " in a message
     counts: Callable[[SiteOrder], bool]
     group: Callable[[SiteCertificate], str]
-    holds_renewals: bool = True
+    delays_renewals: bool = True
 
 
 # Those of Let's Encrypt. Other authorities state theirs in refusals. An order with an unknown result counts as a success.
-_LIMITS = (
-    _Limit(300, 3 * HOUR, "orders in 3 hours", lambda o: not o.renewal, lambda _: "", holds_renewals=False),
-    _Limit(5, HOUR, "failed orders of a domain in an hour", lambda o: o.failed, lambda c: c.id),
-    _Limit(5, WEEK, "certificates for a domain in a week", lambda o: not o.failed, lambda c: c.id),
-    _Limit(
+_RATE_LIMITS = (
+    _RateLimit(300, 3 * HOUR, "orders in 3 hours", lambda o: not o.renewal, lambda _: "", delays_renewals=False),
+    _RateLimit(5, HOUR, "failed orders of a domain in an hour", lambda o: o.failed, lambda c: c.id),
+    _RateLimit(5, WEEK, "certificates for a domain in a week", lambda o: not o.failed, lambda c: c.id),
+    _RateLimit(
         50,
         WEEK,
         "new certificates below a registered domain in a week",
         lambda o: not o.failed and not o.renewal,
         lambda c: c.registered_domain,
-        holds_renewals=False,
+        delays_renewals=False,
     ),
 )
 
 
 @dataclass(frozen=True)
-class Due:
+class DueDomains:
     """Domains to check and to order now, the most urgent first."""
 
     checks: list[str]
     orders: list[str]
 
 
-def due_domains(snapshot: Snapshot, checked: Mapping[str, float], busy: Collection[str], now: float) -> Due:
+def due_domains(snapshot: Snapshot, checked: Mapping[str, float], busy: Collection[str], now: float) -> DueDomains:
     """The domains that are due for a check or an order.
 
     `checked` says when this leader last began to check each domain. `busy` are the domains with a running order."""
     if is_on_standby(snapshot.cluster):
-        return Due([], [])  # orders would use up the rate limits of the original, and change its DNS records
+        return DueDomains([], [])  # orders would use up the rate limits of the original, and change its DNS records
     checks, orders = [], []
     for certificate in snapshot.table(kinds.SITE_CERTIFICATE):
         domain = certificate.spec.name
@@ -91,15 +91,17 @@ def due_domains(snapshot: Snapshot, checked: Mapping[str, float], busy: Collecti
             period = CHECK_LIFE if order_at <= now else CHECK_PERIOD
         is_outdated = any(last < at <= now for at in (order_at, seconds_of(certificate.retry_at)))
         needs_check = is_outdated or last + period <= now
-        may_order = _overrules_check(certificate, now) if certificate.HasField("check") else not needs_check
+        may_order = (
+            _may_order_despite_failed_check(certificate, now) if certificate.HasField("check") else not needs_check
+        )
         if order_at <= now and may_order:
             orders.append((seconds_of(certificate.expires_at), domain))
         elif needs_check:
             checks.append((last, domain))
-    return Due([domain for _, domain in sorted(checks)], [domain for _, domain in sorted(orders)])
+    return DueDomains([domain for _, domain in sorted(checks)], [domain for _, domain in sorted(orders)])
 
 
-def _overrules_check(certificate: SiteCertificate, now: float) -> bool:
+def _may_order_despite_failed_check(certificate: SiteCertificate, now: float) -> bool:
     must_renew = certificate.issuer != INTERNAL and seconds_of(certificate.renew_at) <= now
     return must_renew or certificate.check.kind == DEAD_ADDRESS
 
@@ -133,7 +135,7 @@ def begin_order(snapshot: Snapshot, certificate: SiteCertificate, now: float) ->
     until, limit = _rate_limited_until(snapshot, certificate, order)
     if until > now:
         problem = f"Let's Encrypt allows only {limit}"
-        _fail(certificate, SiteProblem(kind=RATE_LIMIT, problem=problem), until, now)
+        _record_failure(certificate, SiteProblem(kind=RATE_LIMIT, problem=problem), until, now)
         return False
     recent = [each for each in certificate.orders if seconds_of(each.at) > now - HISTORY]
     certificate.ClearField("orders")
@@ -146,8 +148,8 @@ def _rate_limited_until(snapshot: Snapshot, certificate: SiteCertificate, order:
     held = [(0.0, "")]
     if certificate.wanted_issuer != LETS_ENCRYPT:
         return held[0]
-    for limit in _LIMITS:
-        if order.renewal and not limit.holds_renewals:
+    for limit in _RATE_LIMITS:
+        if order.renewal and not limit.delays_renewals:
             continue
         times = sorted(
             seconds_of(each.at)
@@ -181,10 +183,10 @@ def record_order_result(certificate: SiteCertificate, result: AcmeResult, now: f
         if certificate.orders:
             certificate.orders[-1].failed = True
         certificate.failures += 1
-    _fail(certificate, result.problem, now + max(delay, min(result.retry_after, WEEK)), now)
+    _record_failure(certificate, result.problem, now + max(delay, min(result.retry_after, WEEK)), now)
 
 
-def _fail(certificate: SiteCertificate, problem: SiteProblem, retry_at: float, now: float) -> None:
+def _record_failure(certificate: SiteCertificate, problem: SiteProblem, retry_at: float, now: float) -> None:
     _set_problem(certificate.failure, problem, now)
     certificate.retry_at.CopyFrom(timestamp(retry_at))
 

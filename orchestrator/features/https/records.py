@@ -93,10 +93,10 @@ class RecordKeeper:
             snapshot = self.store.snapshot()
             current = {address for node in snapshot.nodes for address in public_addresses(node)}
             known |= current
-            job = _job(snapshot, desired_records(names, results, known))
-            if not job.records.healthy or (_adds_nothing(job, sent) and self.clock.monotonic() < due_at):
+            job = _new_dns_job(snapshot, desired_records(names, results, known))
+            if not job.records.healthy or (_is_covered_by_last_update(job, sent) and self.clock.monotonic() < due_at):
                 continue
-            await self._update(job)
+            await self._update_records(job)
             sent, due_at = job, self.clock.monotonic() + (RETRY_PERIOD if self.problems else REFRESH_PERIOD)
             if not self.problems:
                 # Without a healthy address of their family, records stay.
@@ -116,7 +116,7 @@ class RecordKeeper:
             each: (*before.get(each, ()), now)[-RESULTS_TO_DECIDE:] for each, now in zip(addresses, found, strict=True)
         }
 
-    async def _update(self, job: AcmeJob) -> None:
+    async def _update_records(self, job: AcmeJob) -> None:
         try:
             found = {
                 name: result.problem for name, result in (await self.client(job)).items() if result.HasField("problem")
@@ -129,12 +129,12 @@ class RecordKeeper:
         self.problems.update(found)
 
 
-def _job(snapshot: Snapshot, records: ProxyRecords) -> AcmeJob:
+def _new_dns_job(snapshot: Snapshot, records: ProxyRecords) -> AcmeJob:
     secret = dns_secret(snapshot)
     return AcmeJob(spec=acme_spec(snapshot), dns_settings=secret.spec.data if secret else b"", records=records)
 
 
-def _adds_nothing(job: AcmeJob, sent: AcmeJob) -> bool:
+def _is_covered_by_last_update(job: AcmeJob, sent: AcmeJob) -> bool:
     """Whether the last update, `sent`, already made every change that `job` asks for.
 
     So a single failed health check causes no call to the provider."""

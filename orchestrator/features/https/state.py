@@ -37,7 +37,7 @@ def certificate_state(snapshot: Snapshot, route: Route, now: float) -> Certifica
     if route.certificate.name:
         return _state_from_secret(snapshot, route.domain, route.certificate, now)
     certificate = certificate_in_use(snapshot, route.domain)
-    return _state_of_issued(certificate, now) if certificate else CertificateState("", PENDING, route.domain)
+    return _state_of_swarm_certificate(certificate, now) if certificate else CertificateState("", PENDING, route.domain)
 
 
 def certificate_states(snapshot: Snapshot, now: float) -> list[CertificateState]:
@@ -61,7 +61,7 @@ def _state_from_secret(snapshot: Snapshot, domain: str, reference: RouteSecret, 
     return CertificateState(issuer, state, domain, expires_at, "site-expiring", problem, advice)
 
 
-def _state_of_issued(certificate: SiteCertificate, now: float) -> CertificateState:
+def _state_of_swarm_certificate(certificate: SiteCertificate, now: float) -> CertificateState:
     name, expires_at = certificate.spec.name, seconds_of(certificate.expires_at)
     is_issued, left = certificate.issuer == certificate.wanted_issuer, expires_at - now
     found = CertificateState(

@@ -31,8 +31,10 @@ type Sign = Callable[[Iterable[str]], Mapping[str, Issued]]  # with the internal
 def upkeep(snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: IdSource) -> list[Change]:
     """Creates, renews and removes certificates as far as that needs no ACME authority."""
     table, wanted = snapshot.table(kinds.SITE_CERTIFICATE), wanted_issuers(snapshot, directory, now)
-    issued = sign([name for name, issuer in wanted.items() if _needs_internal(table.by_name(name), issuer, now)])
-    settings = _settings_digest(snapshot)
+    issued = sign(
+        [name for name, issuer in wanted.items() if _needs_signing_by_internal_ca(table.by_name(name), issuer, now)]
+    )
+    settings = _acme_settings_digest(snapshot)
     changes: list[Change] = []
     for domain, issuer in wanted.items():
         stored = table.by_name(domain)
@@ -136,7 +138,7 @@ def dns_secret(snapshot: Snapshot) -> Secret | None:
     return snapshot.table(kinds.SECRET).by_name(acme_spec(snapshot).dns_secret)
 
 
-def _needs_internal(stored: SiteCertificate | None, issuer: str, now: float) -> bool:
+def _needs_signing_by_internal_ca(stored: SiteCertificate | None, issuer: str, now: float) -> bool:
     if stored is None:
         return True
     if stored.issuer != INTERNAL:
@@ -145,7 +147,7 @@ def _needs_internal(stored: SiteCertificate | None, issuer: str, now: float) -> 
     return seconds_of(stored.renew_at) <= now or is_ahead(signed_at, now)
 
 
-def _settings_digest(snapshot: Snapshot) -> str:
+def _acme_settings_digest(snapshot: Snapshot) -> str:
     secret = dns_secret(snapshot)
     settings = acme_spec(snapshot).SerializeToString(deterministic=True) + (secret.id.encode() if secret else b"")
     return hashlib.sha256(settings).hexdigest()[:16]

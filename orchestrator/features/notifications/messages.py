@@ -23,12 +23,15 @@ _DISCORD_LENGTH, _GOOGLE_CHAT_LENGTH = 2000, 4096  # of a message
 
 def changes_message(swarm: str, changes: SettledChanges) -> bytes:
     """Returns the JSON message that reports which problems appeared and which are resolved."""
-    lines = [f"{'🔴' if each.severity == 'critical' else '🟠'} {_sentence(each)}" for each in changes.appeared]
-    lines += [f"🟢 over: {_sentence(each).partition(': ')[0]}" for each in changes.over]
+    lines = [f"{'🔴' if each.severity == 'critical' else '🟠'} {_chat_line(each)}" for each in changes.appeared]
+    lines += [f"🟢 over: {_chat_line(each).partition(': ')[0]}" for each in changes.over]
     if len(lines) > MAX_LINES:
         lines[MAX_LINES:] = [f"… and {len(lines) - MAX_LINES} more: swarmctl status"]
     return text_message(
-        swarm, lines, appeared=[_fields(each) for each in changes.appeared], cleared=list(map(_fields, changes.over))
+        swarm,
+        lines,
+        appeared=[_json_fields(each) for each in changes.appeared],
+        cleared=list(map(_json_fields, changes.over)),
     )
 
 
@@ -59,7 +62,7 @@ def _shortened(text: str, length: int) -> str:
     return text if len(units) <= 2 * length else units[: 2 * length - 2].decode("utf-16-le", "ignore") + "…"
 
 
-def _sentence(found: Finding | Notice) -> str:
+def _chat_line(found: Finding | Notice) -> str:
     """Returns the chat line for a problem and its advice.
 
     A long problem, such as one with a container's error, is cut so that the commands in the advice still fit."""
@@ -78,7 +81,7 @@ def _without_markup(text: str) -> str:
     return _MARKUP.sub("\\g<0>\u200b", printable.replace("<", "‹").replace(">", "›"))
 
 
-def _fields(found: Finding | Notice) -> dict[str, Any]:
+def _json_fields(found: Finding | Notice) -> dict[str, Any]:
     from google.protobuf import json_format  # most swarms have no webhook
 
     return json_format.MessageToDict(found)

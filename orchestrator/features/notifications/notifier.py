@@ -54,7 +54,7 @@ class _Receiver:
     url: str
     known: dict[Key, types.Notice]
     delays: Iterator[float]
-    settling: Debouncer = field(default_factory=Debouncer)
+    debouncer: Debouncer = field(default_factory=Debouncer)
     due_at: float = float("-inf")  # monotonic time
     failure: str = ""
 
@@ -86,7 +86,7 @@ class Notifier:
         If `url` is given and the message arrives, notifications go there from now on. Raises InvalidArgument, NotFound, or
         FailedPrecondition if the message does not arrive."""
         snapshot = self.store.snapshot()
-        cluster, owner = require_cluster(snapshot), _owner(snapshot, team)
+        cluster, owner = require_cluster(snapshot), _webhook_owner(snapshot, team)
         if url:
             webhook.check_url(url)
         chosen = url or owner.notifications.url
@@ -104,38 +104,38 @@ class Notifier:
             raise FailedPrecondition(str(error)) from error
         if url:
             await self.transactions.update(
-                lambda state: _set_notifications(_owner(state, team), types.Notifications(url=url))
+                lambda state: _set_notifications(_webhook_owner(state, team), types.Notifications(url=url))
             )
         return webhook.receiver(chosen)
 
     async def stop(self, team: str = "") -> None:
         """Sends no notifications from now on. Raises NotFound."""
-        await self.transactions.update(lambda snapshot: _set_notifications(_owner(snapshot, team), None))
+        await self.transactions.update(lambda snapshot: _set_notifications(_webhook_owner(snapshot, team), None))
 
     # ---------------------------------------------------------------------------------------------- on the leader
 
     async def run(self) -> None:
         """Reports problems until cancelled."""
         receivers: dict[str, _Receiver] = {}
-        rounds = self._rounds(kinds.CLUSTER, kinds.TEAM)
+        rounds = self._check_timer(kinds.CLUSTER, kinds.TEAM)
         while True:
             self.observer.undelivered = {each.team: each.failure for each in receivers.values() if each.failure}
             await rounds.wait()
             owners = _owners_with_webhooks(self.store.snapshot())
-            receivers = {team: self._receiver(team, owner, receivers.get(team)) for team, owner in owners.items()}
+            receivers = {team: self._receiver_for(team, owner, receivers.get(team)) for team, owner in owners.items()}
             if due := [each for each in receivers.values() if each.due_at <= self.clock.monotonic()]:
                 findings = await self.observer.findings()
                 async with asyncio.TaskGroup() as group:
                     for receiver in due:
                         group.create_task(self._notify(receiver, findings))
 
-    def _rounds(self, *owners: Kind[Any]) -> Rounds:
+    def _check_timer(self, *owners: Kind[Any]) -> Rounds:
         """Returns the timer for the regular checks.
 
         It sleeps while no object of these kinds (cluster, team) has a webhook."""
         return Rounds(self.store, owners, lambda owner: owner.notifications.url, CHECK_INTERVAL, self.pause)
 
-    def _receiver(self, team: str, owner: Owner, before: _Receiver | None) -> _Receiver:
+    def _receiver_for(self, team: str, owner: Owner, before: _Receiver | None) -> _Receiver:
         stored = owner.notifications
         if before is not None and before.url == stored.url:
             return before
@@ -146,7 +146,7 @@ class Notifier:
         if receiver.team:
             seen = partial(visible_findings, findings=findings, caller=member_of(receiver.team), now=self.clock.wall())
             findings = await run_scan(snapshot, seen)
-        changes = receiver.settling.changes(problems_to_report(findings), receiver.known, self.clock.monotonic())
+        changes = receiver.debouncer.changes(problems_to_report(findings), receiver.known, self.clock.monotonic())
         if changes.appeared or changes.over:
             try:
                 await self._send(receiver.url, messages.changes_message(require_cluster(snapshot).spec.name, changes))
@@ -158,7 +158,7 @@ class Notifier:
             receiver.delays, receiver.due_at = _BACKOFF.delays(self.rng), self.clock.monotonic() + MIN_INTERVAL
             receiver.known = self._updated_notices(receiver.known, changes)
         receiver.failure = ""
-        await self._record(receiver)
+        await self._store_notices(receiver)
 
     def _updated_notices(self, known: dict[Key, types.Notice], changes: SettledChanges) -> dict[Key, types.Notice]:
         over = set(map(key_of, changes.over))
@@ -173,7 +173,7 @@ class Notifier:
             )
         return left
 
-    async def _record(self, receiver: _Receiver) -> None:
+    async def _store_notices(self, receiver: _Receiver) -> None:
         """Stores the problems that the receiver was notified of, so that the next leader does not repeat them.
 
         If this fails, the next check retries."""
@@ -198,7 +198,7 @@ class Notifier:
 
         Of the managers that reach each other, only the one with the lowest node id reports the loss."""
         since, reported = self.clock.monotonic(), False
-        rounds = self._rounds(kinds.CLUSTER)
+        rounds = self._check_timer(kinds.CLUSTER)
         while True:
             await rounds.wait()
             cluster, status, now = self.store.snapshot().cluster, self.consensus.status(), self.clock.monotonic()
@@ -206,7 +206,7 @@ class Notifier:
                 since = now
             if cluster is None or not _can_notify(cluster) or bool(status.leader_id) != reported:
                 continue
-            if not reported and (now - since < LEADERLESS_DELAY or not _is_reporter(status, node_id)):
+            if not reported and (now - since < LEADERLESS_DELAY or not _should_report_lost_leader(status, node_id)):
                 continue
             text = "🟢 over: the managers have a leader again" if reported else _no_leader_text(status)
             try:
@@ -218,7 +218,7 @@ class Notifier:
                 await self.pause(MIN_INTERVAL)
 
 
-def _owner(snapshot: Snapshot, team: str) -> Owner:
+def _webhook_owner(snapshot: Snapshot, team: str) -> Owner:
     """The team of this name, or the cluster for an empty name. Raises NotFound."""
     return find(snapshot, kinds.TEAM, team) if team else require_cluster(snapshot)
 
@@ -243,7 +243,7 @@ def _can_notify(cluster: types.Cluster) -> bool:
     return bool(cluster.notifications.url) and not is_on_standby(cluster)
 
 
-def _is_reporter(status: ConsensusStatus, node_id: str) -> bool:
+def _should_report_lost_leader(status: ConsensusStatus, node_id: str) -> bool:
     reached = [each.member.node_id for each in status.members if each.reachable and not each.learner]
     return node_id == min(reached, default="")
 

@@ -112,6 +112,6 @@ def _add_base(snapshot: Snapshot, name: str, request: Request, now: float, ids: 
     if rehearsal is None:
         return
     record_base(snapshot, name, request)
-    (history := ReleaseHistory(snapshot, name, ids)).adopt(now)
-    if any(each.number > rehearsal.rehearsal.previous for each in history.served):
+    (history := ReleaseHistory(snapshot, name, ids)).record_manual_changes(now)
+    if any(each.number > rehearsal.rehearsal.previous for each in history.successful_releases):
         request.base.update(dict.fromkeys(request.base, 0))

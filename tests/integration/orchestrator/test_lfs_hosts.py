@@ -152,7 +152,7 @@ async def test_a_host_needs_https_and_a_certificate_for_its_name(git: Host, stor
 async def test_the_rules_of_the_team_decide(git: Host, storage: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     """No team may reach loopback, so the addresses stand for others."""
     allowed = {GIT}
-    monkeypatch.setattr(repository, "_scope", lambda _: repository._Scope.PUBLIC)
+    monkeypatch.setattr(repository, "_address_scope", lambda _: repository._AddressScope.PUBLIC)
     monkeypatch.setattr(repository, "may_connect", lambda _snapshot, _team, address, *_, **__: address in allowed)
     git.href, place = f"{storage.url}/logo", storage.url.removeprefix("https://")
     error = str(await logo(git, "t"))

@@ -117,7 +117,7 @@ async def test_a_process_has_only_our_code_and_one_port() -> None:
 
 async def test_a_poll_cannot_replace_the_checkout_and_a_deployment_can_only_read_it(tmp_path: Path) -> None:
     async def working(view: container.View, *changes: str) -> list[str]:
-        box = Sandbox("git.test", 1, [], Mounted(await workspace.provide(), view))
+        box = Sandbox("git.test", 1, [], Mounted(await workspace.ensure_mounted(), view))
         assert await box.run("probe", {"changes": changes}, {}, TIMEOUT) == 0, box.output
         return json.loads(box.output)
 
@@ -153,7 +153,7 @@ async def test_no_process_outlasts_the_manager() -> None:
     """The death of a manager closes its end of the channel."""
     (held, inherited), (ours, theirs), box = os.pipe(), socket.socketpair(), Sandbox("git.test", 1, [])
     with ours, theirs:
-        ours.sendall(box._settings("probe"))
+        ours.sendall(box._launch_settings_json("probe"))
         process = await box._start(theirs.fileno(), inherited)
         reading = asyncio.create_task(box._communicate(process, b'{"hangs": true}'))
         await until(lambda: b"detached" in box.output)

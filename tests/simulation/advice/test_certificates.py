@@ -41,7 +41,7 @@ class Internet:
         self.provided: list[str] = []  # the addresses at the provider
         monkeypatch.setattr(lookups, "ask_resolver", self._look_up)
         monkeypatch.setattr(lookups, "ask_name_servers", self._look_up)
-        monkeypatch.setattr(checks, "_get", self._get)
+        monkeypatch.setattr(checks, "_http_get", self._get)
         monkeypatch.setattr(authority, "order", self._order)
         monkeypatch.setattr(authority, "suggested_renewals", lambda *_: {})
         monkeypatch.setattr(dns_provider, "_provider_session", self._log_in)

@@ -98,7 +98,7 @@ def judge_routes(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, i
         status, production = answers.get(route, 0), answers.get(route + _IN_PRODUCTION, 0)
         before = state.answers.get(route, 0)
         text = f"{route} answers with status {status}" if status else f"{route} does not answer"
-        if _rank(before) < _rank(production):
+        if _status_rank(before) < _status_rank(production):
             text += f" (before the update: {before})"
         elif production:
             text += f" (production: {production})"
@@ -107,7 +107,12 @@ def judge_routes(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, i
         timeout = start_timeout(service.spec) or DEFAULT_START_TIMEOUT
         deadline = max(started_at + timeout, served_at + min(timeout, RECONNECT_TIMEOUT))
         yield RouteVerdict(
-            route, status, text, _rank(status) > _worst_allowed_rank(state, production, before), deadline, task.id
+            route,
+            status,
+            text,
+            _status_rank(status) > _worst_allowed_rank(state, production, before),
+            deadline,
+            task.id,
         )
 
 
@@ -128,9 +133,9 @@ def judge_unready_services(snapshot: Snapshot, rehearsal: Release, now: float) -
 
 def _worst_allowed_rank(state: Rehearsal, production: int, before: int) -> int:
     if state.stage == Rehearsal.STAGE_ROLLBACK:
-        return _rank(before)  # only what the migration broke counts
-    is_excused = _rank(production) == _SERVER_ERROR and not state.spec.from_backups
-    return min(_rank(production), _rank(before), _SERVER_ERROR if is_excused else _CLIENT_ERROR)
+        return _status_rank(before)  # only what the migration broke counts
+    is_excused = _status_rank(production) == _SERVER_ERROR and not state.spec.from_backups
+    return min(_status_rank(production), _status_rank(before), _SERVER_ERROR if is_excused else _CLIENT_ERROR)
 
 
 def record_answers(state: Rehearsal, judged: Iterable[RouteVerdict]) -> None:
@@ -141,7 +146,7 @@ def record_answers(state: Rehearsal, judged: Iterable[RouteVerdict]) -> None:
     if state.stage == Rehearsal.STAGE_PREVIOUS:
         state.answers.update(statuses)
     elif state.stage == Rehearsal.STAGE_ROLLBACK:
-        recovered = [route for route in broken_routes(state) if _rank(statuses.get(route, 0)) == _GOOD]
+        recovered = [route for route in broken_routes(state) if _status_rank(statuses.get(route, 0)) == _GOOD]
         state.recovered_routes.extend(recovered)
 
 
@@ -149,11 +154,11 @@ def broken_routes(state: Rehearsal) -> list[str]:
     """Returns the routes that failed before the update and have not recovered.
 
     They cannot show whether a rollback works."""
-    failed = {route for route, status in state.answers.items() if _rank(status) >= _SERVER_ERROR}
+    failed = {route for route, status in state.answers.items() if _status_rank(status) >= _SERVER_ERROR}
     return sorted(failed.difference(state.recovered_routes))
 
 
-def _rank(status: int) -> int:
+def _status_rank(status: int) -> int:
     """Ranks an HTTP status, where lower is better. A redirect is as good as a page."""
     return max(_GOOD, status // 100) if status else _SILENT
 

@@ -58,15 +58,15 @@ def removable_images(snapshot: Snapshot, stack: stacks.Stack, stored: Iterable[I
     running = (spec for service in snapshot.services for spec in snapshot.specs_of(service))
     specs = (*running, *(spec for release in snapshot.releases for spec in release.contents.services))
     containers = [each for spec in specs for each in image_users(spec.task)]
-    own = {_normal_name(snapshot, name) for name in stack.images} - {
-        _normal_name(snapshot, each.image) for each in containers
+    own = {_normalized_image_name(snapshot, name) for name in stack.images} - {
+        _normalized_image_name(snapshot, each.image) for each in containers
     }
     used = {each.image_digest for each in containers}
     for image in stored:
         tags = [name for name in image.names if "@" not in name]
         pinned = [name for name in image.names if "@" in name]
         digests = {image.id, image.digest, *(split_reference(name).digest for name in pinned)} - {""}
-        own_tags = [name for name in tags if _normal_name(snapshot, name) in own]
+        own_tags = [name for name in tags if _normalized_image_name(snapshot, name) in own]
         is_own = bool(own_tags) or not digests.isdisjoint(stack.image_digests)
         is_needed = any(digest in used or catalog.by_digest(snapshot, digest) for digest in digests)
         if own_tags != tags:
@@ -75,6 +75,6 @@ def removable_images(snapshot: Snapshot, stack: stacks.Stack, stored: Iterable[I
             yield from [*own_tags, *pinned] or [image.id]
 
 
-def _normal_name(snapshot: Snapshot, reference: str) -> str:
+def _normalized_image_name(snapshot: Snapshot, reference: str) -> str:
     """NAME:TAG in the normal form, because a node adds the registry to the names that it stores."""
     return split_reference(reference).normalized(catalog.default_registry(snapshot)).without_digest

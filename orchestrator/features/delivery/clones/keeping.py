@@ -34,7 +34,7 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.backups.schedule import repository
 from orchestrator.features.delivery.clones import images, rehearsals, removal
 from orchestrator.features.delivery.clones.answers import route_questions
-from orchestrator.features.delivery.releases.carrying import NODE_RETRIES, Carrier
+from orchestrator.features.delivery.releases.carrying import NODE_RETRIES, ReleaseRunner
 from orchestrator.features.delivery.releases.history import Commits, end
 from orchestrator.stacks.states import has_outcome
 
@@ -69,16 +69,16 @@ class Nodes(Protocol):
 class CloneKeeper:
     """Fills the volumes of clones, advances rehearsals, and removes expired stacks and finished clones.
 
-    It writes through `carrier`, so its transactions share one lock with those of releases and API calls."""
+    It writes through `runner`, so its transactions share one lock with those of releases and API calls."""
 
-    carrier: Carrier
+    runner: ReleaseRunner
     nodes: Nodes
     conclude: rehearsals.Conclude
 
     async def run(self, supervisor: Supervisor) -> None:
         """Runs the jobs of clones and rehearsals until it is cancelled."""
         await run_jobs(
-            self.carrier.store, (kinds.STACK, kinds.RELEASE, kinds.CLUSTER, kinds.NODE), self._jobs, supervisor
+            self.runner.store, (kinds.STACK, kinds.RELEASE, kinds.CLUSTER, kinds.NODE), self._jobs, supervisor
         )
 
     def _jobs(self, snapshot: Snapshot) -> Iterator[ObjectJob]:
@@ -86,51 +86,53 @@ class CloneKeeper:
         for stack in snapshot.table(kinds.STACK):
             name = f"clones and expiry of stack {stack.spec.name}"
             if removal.is_due_for_removal(snapshot, stack, now):
-                yield ObjectJob(name, partial(self._attempt, stack.id, self._remove), (stack.id, "remove"))
+                yield ObjectJob(name, partial(self._run_step, stack.id, self._continue_removal), (stack.id, "remove"))
             elif removal.why_abandoned(snapshot, stack, now):
-                yield ObjectJob(name, partial(self._attempt, stack.id, self._abandon), (stack.id, "abandon"))
+                yield ObjectJob(name, partial(self._run_step, stack.id, self._abandon_clone), (stack.id, "abandon"))
             elif not is_filled(stack.copy) and not stack.copy.error:
-                yield ObjectJob(name, partial(self._attempt, stack.id, self._fill), (stack.id, "fill"))
+                yield ObjectJob(name, partial(self._run_step, stack.id, self._fill_volumes), (stack.id, "fill"))
                 ends = (silence_deadline(snapshot.nodes.get(each.node_id), now) for each in stack.copy.volumes)
                 if (at := earliest(ends)) is not None:  # then the clone is abandoned
                     yield ObjectJob(f"silent nodes of stack {stack.spec.name}", partial(asyncio.sleep, at - now), at)
             elif rehearsals.is_scheduled_rehearsal_due(snapshot, stack, now):
-                yield ObjectJob(name, partial(self._attempt, stack.id, self._begin_scheduled), (stack.id, "schedule"))
+                yield ObjectJob(
+                    name, partial(self._run_step, stack.id, self._begin_scheduled_rehearsal), (stack.id, "schedule")
+                )
             elif (at := _next_expiry_or_schedule(stack, now)) is not None:
                 yield ObjectJob(name, partial(asyncio.sleep, min(at - now, MAX_SLEEP)), at)
         for each in snapshot.releases.running_rehearsals():
             yield ObjectJob(
                 f"rehearsal {each.number} of stack {each.stack}",
-                partial(self._attempt, each.id, self._rehearse),
+                partial(self._run_step, each.id, self._advance_or_fail_rehearsal),
                 each.id,
             )
 
-    async def _attempt(self, id_: str, step: Callable[[str], Awaitable[None]]) -> None:
+    async def _run_step(self, id_: str, step: Callable[[str], Awaitable[None]]) -> None:
         """Takes a step, and returns when the next one may be due. The supervisor reports unexpected errors."""
         report = partial(log.info, "a step for the stack or rehearsal %s is repeated: %s", id_)
         backoff = replace(NODE_RETRIES, attempts=None)
-        with self.carrier.store.changes(kinds.STACK, kinds.RELEASE, kinds.SERVICE, kinds.NODE) as watch:
-            await keep_trying(partial(step, id_), report, rng=self.carrier.rng, backoff=backoff, on=(SwarmError,))
+        with self.runner.store.changes(kinds.STACK, kinds.RELEASE, kinds.SERVICE, kinds.NODE) as watch:
+            await keep_trying(partial(step, id_), report, rng=self.runner.rng, backoff=backoff, on=(SwarmError,))
             await watch.next_within(RECHECK)
 
     # ---------------------------------------------------------------------------------------------------- rehearsals
 
-    async def _begin_scheduled(self, stack_id: str) -> None:
+    async def _begin_scheduled_rehearsal(self, stack_id: str) -> None:
         def begin(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
             if not rehearsals.is_scheduled_rehearsal_due(snapshot, stack, self._now()):
                 return []
-            return rehearsals.begin_scheduled(snapshot, stack, self._now(), self.carrier.ids)
+            return rehearsals.begin_scheduled(snapshot, stack, self._now(), self.runner.ids)
 
         await self._change_stack(stack_id, begin)
 
-    async def _rehearse(self, id_: str) -> None:
+    async def _advance_or_fail_rehearsal(self, id_: str) -> None:
         try:
-            await self.carrier.retry(partial(self._advance, id_), on=(Exception,))
+            await self.runner.retry(partial(self._advance_rehearsal, id_), on=(Exception,))
         except Exception as error:
             log.exception("rehearsal %s cannot continue", id_)
-            await self.carrier.write(partial(rehearsals.give_up, id_=id_, error=error))
+            await self.runner.write(partial(rehearsals.give_up, id_=id_, error=error))
 
-    async def _advance(self, id_: str) -> None:
+    async def _advance_rehearsal(self, id_: str) -> None:
         snapshot, answers = self._snapshot(), dict[str, int]()
         rehearsal = snapshot.releases.get(id_)
         if rehearsal is None or has_outcome(rehearsal):
@@ -142,14 +144,14 @@ class CloneKeeper:
             is_changed = later.releases.get(id_) != rehearsal
             if is_changed or any(each.route not in answers for each in route_questions(later, rehearsal)):
                 return []  # it has ended meanwhile, or the stage has served
-            return rehearsals.advance(later, rehearsal, answers, self._now(), self.carrier.ids, conclude=self.conclude)
+            return rehearsals.advance(later, rehearsal, answers, self._now(), self.runner.ids, conclude=self.conclude)
 
         with acting_for(rehearsal.actor):
-            await self.carrier.write(advance)
+            await self.runner.write(advance)
 
     # ------------------------------------------------------------------------------------------------------- volumes
 
-    async def _fill(self, stack_id: str) -> None:
+    async def _fill_volumes(self, stack_id: str) -> None:
         """Copies or restores the clone's volumes on all nodes.
 
         If one node fails, the retry starts again on all nodes."""
@@ -163,17 +165,19 @@ class CloneKeeper:
             barrier = asyncio.Barrier(1 if stack.copy.from_backups else len(nodes))
             backups = await self._choose_backups(stack) if stack.copy.from_backups else {}
             async with first_failure() as group:
-                clone = partial(self._clone, stack, barrier=barrier, backups=backups, is_alone=len(nodes) == 1)
+                clone = partial(
+                    self._fill_volumes_on_node, stack, barrier=barrier, backups=backups, is_alone=len(nodes) == 1
+                )
                 made = [group.create_task(clone(node)) for node in nodes]
             return [each.result() for each in made]
 
         try:
-            lines = await self.carrier.retry(clone_all)
+            lines = await self.runner.retry(clone_all)
         except SwarmError as error:
             final = type(error)(f"the volumes of {stack.copy.source} were not copied: {error}")
-            await self._change_stack(stack.id, partial(_mark_abandoned, error=final, now=self._now()))
+            await self._change_stack(stack.id, partial(_mark_clone_abandoned, error=final, now=self._now()))
         else:
-            await self._change_stack(stack.id, partial(_mark_filled, lines=lines))
+            await self._change_stack(stack.id, partial(_mark_volumes_filled, lines=lines))
 
     async def _choose_backups(self, stack: stacks.Stack) -> dict[str, Backup]:
         """Chooses a backup for each volume of the original stack.
@@ -182,14 +186,14 @@ class CloneKeeper:
         snapshot, listed = self._snapshot(), {}
         for each in stack.copy.volumes:
             listed[each.source] = await self.nodes.list_backups(
-                snapshot.nodes[each.node_id], _repository(snapshot, each)
+                snapshot.nodes[each.node_id], _backup_repository(snapshot, each)
             )
         chosen = choose(listed)
         if not is_one_moment(chosen):
             await self._add_report_line(stack.id, f"Warning: {mixed_moments(chosen)}")
         return chosen
 
-    async def _clone(
+    async def _fill_volumes_on_node(
         self,
         stack: stacks.Stack,
         node: Node,
@@ -219,11 +223,11 @@ class CloneKeeper:
         for each in volumes:
             added = request.volumes.add(source=each.source, name=each.name)
             if stack.copy.from_backups:
-                added.repository.CopyFrom(_repository(snapshot, each))
+                added.repository.CopyFrom(_backup_repository(snapshot, each))
                 added.backup_id = backups.get(each.source, Backup()).id
         made = await self.nodes.clone(node, request, on_progress)
         # Until the scheduler knows them, tasks would start elsewhere.
-        with suppress(TimeoutError), self.carrier.store.changes(kinds.NODE) as watch:
+        with suppress(TimeoutError), self.runner.store.changes(kinds.NODE) as watch:
             async with asyncio.timeout(REPORT_TIMEOUT):
                 while not all(self._node_reports_volume(node.id, each.name) for each in volumes):
                     await watch.next()
@@ -236,20 +240,20 @@ class CloneKeeper:
     def _node_reports_volume(self, node_id: str, volume: str) -> bool:
         return any(node.id == node_id for node in self._snapshot().nodes.with_volume(volume))
 
-    async def _abandon(self, stack_id: str) -> None:
+    async def _abandon_clone(self, stack_id: str) -> None:
         def abandon(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
             if (error := removal.why_abandoned(snapshot, stack, self._now())) is None:
                 return []
             log.warning("stack %s: %s", stack.spec.name, error)
-            return _mark_abandoned(snapshot, stack, error=error, now=self._now())
+            return _mark_clone_abandoned(snapshot, stack, error=error, now=self._now())
 
         await self._change_stack(stack_id, abandon)
 
-    async def _remove(self, stack_id: str) -> None:
+    async def _continue_removal(self, stack_id: str) -> None:
         def step(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
             if not removal.is_due_for_removal(snapshot, stack, self._now()):
                 return []  # a deployment has renewed it
-            if changes := removal.next_changes(snapshot, stack, self._now(), self.carrier.ids):
+            if changes := removal.next_changes(snapshot, stack, self._now(), self.runner.ids):
                 return [changes]
             return (
                 [removal.remove_volume_declarations(snapshot, stack)]
@@ -263,7 +267,7 @@ class CloneKeeper:
         stack = snapshot.table(kinds.STACK).get(stack_id)
         if stack is None or not removal.has_only_volumes(snapshot, stack):
             return
-        if removal.next_changes(snapshot, stack, self._now(), self.carrier.ids):
+        if removal.next_changes(snapshot, stack, self._now(), self.runner.ids):
             return  # its last service has just gone
         ready = [node for node in snapshot.nodes if node.status.state == NODE_STATE_READY]
         # A node that fails or hangs must not keep the data on the others.
@@ -286,20 +290,20 @@ class CloneKeeper:
     # --------------------------------------------------------------------------------------------------------- parts
 
     def _snapshot(self) -> Snapshot:
-        return self.carrier.store.snapshot()
+        return self.runner.store.snapshot()
 
     def _now(self) -> float:
-        return self.carrier.clock.wall()
+        return self.runner.clock.wall()
 
     async def _change_stack(self, stack_id: str, decide: Callable[[Snapshot, stacks.Stack], Commits]) -> bool:
         def if_stored(snapshot: Snapshot) -> Commits:
             stack = snapshot.table(kinds.STACK).get(stack_id)
             return [] if stack is None else decide(snapshot, stack)
 
-        return await self.carrier.write(if_stored)
+        return await self.runner.write(if_stored)
 
 
-def _repository(snapshot: Snapshot, volume: stacks.StackCopy.Volume) -> BackupRepository:
+def _backup_repository(snapshot: Snapshot, volume: stacks.StackCopy.Volume) -> BackupRepository:
     return repository(snapshot, volume_with_backups(snapshot, volume.source).spec.backups, volume.source)
 
 
@@ -336,14 +340,14 @@ def _result_text(made: node_pb2.CloneVolumesResponse, now: float) -> str:
     return f"{size}; writes paused for {made.frozen_seconds:.2f} s"
 
 
-def _mark_filled(snapshot: Snapshot, stack: stacks.Stack, *, lines: list[str]) -> Commits:
+def _mark_volumes_filled(snapshot: Snapshot, stack: stacks.Stack, *, lines: list[str]) -> Commits:
     changed = copy_of(stack)
     for volume in changed.copy.volumes:
         volume.is_filled = True
     return [[Update(changed), *_add_report_lines(snapshot, changed, *lines)]]
 
 
-def _mark_abandoned(snapshot: Snapshot, stack: stacks.Stack, *, error: SwarmError, now: float) -> Commits:
+def _mark_clone_abandoned(snapshot: Snapshot, stack: stacks.Stack, *, error: SwarmError, now: float) -> Commits:
     changed = copy_of(stack)
     changed.copy.error = str(error)
     changed.expires_at.CopyFrom(timestamp(now + KEPT_AFTER_FAILURE))

@@ -40,7 +40,7 @@ def check_restorable(snapshot: Snapshot, clone: StackCopy, specs: Sequence[types
 def unrestored_data(clone: StackCopy, spec: types.ServiceSpec) -> set[str]:
     """Returns the volumes or host paths of a service that neither a backup nor its command `x-clone.restore`
     restores."""
-    return set() if spec.clone.restore.args else _data_of(spec) - {volume.source for volume in clone.volumes}
+    return set() if spec.clone.restore.args else _data_locations(spec) - {volume.source for volume in clone.volumes}
 
 
 def volumes_filled_by_jobs(snapshot: Snapshot, name: str) -> Iterator[StackCopy.Volume]:
@@ -48,7 +48,7 @@ def volumes_filled_by_jobs(snapshot: Snapshot, name: str) -> Iterator[StackCopy.
 
     A volume is marked as filled only once its node reports it, so that the scheduler knows where it is."""
     for job in services_of(snapshot, name):
-        volumes = [each for each in _data_of(job.spec) if "{{" not in each]
+        volumes = [each for each in _data_locations(job.spec) if "{{" not in each]
         for task in snapshot.tasks.of_service(job.id):
             if task.status.state != types.TASK_STATE_COMPLETE:
                 continue
@@ -66,7 +66,7 @@ def check_volumes_used(snapshot: Snapshot, clone: StackCopy) -> None:
             raise FailedPrecondition(f"{volume.name} was restored on {place}, but its service started on another node")
 
 
-def _data_of(spec: types.ServiceSpec) -> set[str]:
+def _data_locations(spec: types.ServiceSpec) -> set[str]:
     """Returns the volumes to which the service's first replica writes data.
 
     Without such volumes, returns its host paths."""

@@ -62,10 +62,10 @@ def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float,
         ReleaseHistory(snapshot, stack.name, ids),
         candidates.new_rehearsal_record(snapshot, stack.name, options, ids),
     )
-    history.adopt(now)
-    if not (served := history.ran):  # the last one has the data, even if it keeps crashing
+    history.record_manual_changes(now)
+    if not (served := history.releases_that_ran):  # the last one has the data, even if it keeps crashing
         raise FailedPrecondition(f'no release of stack "{stack.name}" has served; deploy without a rehearsal first')
-    state, previous = made.rehearsal, history.as_served(served[-1])
+    state, previous = made.rehearsal, history.known_good_stack_of(served[-1])
     state.stage, state.awaited, state.previous = Rehearsal.STAGE_PREVIOUS, 1, served[-1].number
     state.copy = name = f"{stack.name}-rehearsal-{made.id[-4:]}"
     if snapshot.teams.owner_of(name) != snapshot.teams.owner_of(stack.name):
@@ -157,7 +157,7 @@ def advance(
     rehearsal = copy_of(stored)
     try:
         _check_can_continue(snapshot, rehearsal, now)
-        commits = _advance(snapshot, rehearsal, answers, now, ids)
+        commits = _judge_current_stage(snapshot, rehearsal, answers, now, ids)
         if has_served(rehearsal):
             rehearsal.steps.extend(reports.not_tried_lines(snapshot, rehearsal))
             return conclude(snapshot, rehearsal, now, ids)
@@ -175,13 +175,15 @@ def give_up(snapshot: Snapshot, id_: str, error: Exception) -> Commits:
     return [list(map(Update, running))]
 
 
-def _advance(snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int], now: float, ids: IdSource) -> Commits:
+def _judge_current_stage(
+    snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int], now: float, ids: IdSource
+) -> Commits:
     state, release = rehearsal.rehearsal, stages.awaited_release(snapshot, rehearsal)
     volumes = stack_named(snapshot, state.copy).copy.volumes
     if not is_finished(release) or any(silence_deadline(snapshot.nodes.get(each.node_id), now) for each in volumes):
         return []  # a silent node says nothing about the release
     if state.stage == Rehearsal.STAGE_RESTORE and has_served(release):
-        return _end_restore(snapshot, rehearsal, now, ids)
+        return _end_restore_stage(snapshot, rehearsal, now, ids)
     if state.stage == Rehearsal.STAGE_PREVIOUS and state.spec.from_backups:
         proofs.check_volumes_used(snapshot, stack_named(snapshot, state.copy).copy)
     judged = list(judge_routes(snapshot, rehearsal, answers))
@@ -225,7 +227,7 @@ def _handle_failed_stage(snapshot: Snapshot, rehearsal: Release, wrong: RouteVer
     rehearsal.error = f"there is no way back: release {state.previous} fails on the migrated data: {reason}"
 
 
-def _end_restore(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
+def _end_restore_stage(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
     """Ends the restore stage, and begins the next one. Does nothing until the nodes report the restored volumes.
 
     The restore commands could connect anywhere. This restricts the clone's egress again before any of its services

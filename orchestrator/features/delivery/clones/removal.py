@@ -65,7 +65,7 @@ def next_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSou
     if not stack.removing:
         marked = copy_of(stack)
         marked.removing = True
-        marked.volumes.extend(_volume_names(snapshot, stack))
+        marked.volumes.extend(_owned_volume_names(snapshot, stack))
         return [Update(marked), *forget_releases(snapshot, name)]
     draft = Draft(snapshot, stacks.Release(), now, ids)
     draft.prune(Stack(name))
@@ -94,7 +94,7 @@ def owns_volume(stack: stacks.Stack, spec: VolumeSpec) -> bool:
     return any(in_slot(template, "", slot) == original for template in stack.volumes for slot in slots)
 
 
-def _volume_names(snapshot: Snapshot, stack: stacks.Stack) -> list[str]:
+def _owned_volume_names(snapshot: Snapshot, stack: stacks.Stack) -> list[str]:
     specs = [each.spec for each in snapshot.table(kinds.VOLUME)]
     for service in services_of(snapshot, stack.spec.name):
         for each in volume_mounts(service.spec.task):

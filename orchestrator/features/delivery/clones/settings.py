@@ -45,9 +45,9 @@ def prepare_stack(snapshot: Snapshot, request: DeployStackRequest, stack: Stack)
     if clone.source:
         return isolated(stack, stack.name, clone, current_objects(snapshot))
     if request.HasField("expires") or stored.HasField("expires_at"):
-        stack = _with_full_names(stack)
-        _check_own_volumes(stack)
-        _check_own_storage(snapshot, stack)
+        stack = _with_full_volume_names(stack)
+        _check_writes_only_own_volumes(stack)
+        _check_no_shared_host_storage(snapshot, stack)
     return stack, []
 
 
@@ -78,8 +78,8 @@ def is_in_use(snapshot: Snapshot, name: str, now: float, ids: IdSource) -> bool:
     A stack whose first releases failed is not in use, unless a service with a route or published port has a serving
     task."""
     history, services = ReleaseHistory(snapshot, name, ids), services_of(snapshot, name)
-    history.adopt(now)
-    if services and history.ever_served_stack().services:
+    history.record_manual_changes(now)
+    if services and history.last_stack_that_ran().services:
         return True
     entrances = (each for each in services if each.spec.routes or each.spec.ports)
     return any(is_serving(task) for each in entrances for task in snapshot.tasks_except_on_silent_nodes(each.id))
@@ -125,20 +125,20 @@ def _check_options(snapshot: Snapshot, request: DeployStackRequest, stack: Stack
     if stored.copy.rehearsal_id:
         raise FailedPrecondition(f'stack "{name}" belongs to a rehearsal; choose another name')
     if request.HasField("copy"):
-        _check_clone(snapshot, name, request.copy, stored)
+        _check_clone_options(snapshot, name, request.copy, stored)
     if request.HasField("expires"):
         if seconds_of(request.expires) <= 0:
             raise InvalidArgument("--expires must be more than 0")
         if not (stored.HasField("expires_at") or stored.HasField("copy")):
             check_unused_name(snapshot, name)
-    _check_rehearsals(snapshot, request, stack)
+    _check_rehearsal_options(snapshot, request, stack)
 
 
-def _check_rehearsals(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> None:
+def _check_rehearsal_options(snapshot: Snapshot, request: DeployStackRequest, stack: Stack) -> None:
     name = stack.name
     if cron := request.scheduled.cron or request.policy.prove_backups:
         check_schedule(cron)
-        check_backups(name, stack.services, _volumes(snapshot, stack))
+        check_backups(name, stack.services, _volume_specs(snapshot, stack))
     services = {spec.name for spec in stack.services}
     running = {service.spec.name for service in services_of(snapshot, name)}
     for spec in (request.rehearse, request.scheduled.spec, rehearsal_spec(request.policy)):
@@ -151,12 +151,12 @@ def _check_rehearsals(snapshot: Snapshot, request: DeployStackRequest, stack: St
                 raise NotFound(f'x-release.checks: stack "{name}" has no service "{check.service[:80]}"')
 
 
-def _volumes(snapshot: Snapshot, stack: Stack) -> list[VolumeSpec]:
+def _volume_specs(snapshot: Snapshot, stack: Stack) -> list[VolumeSpec]:
     mounted = {mount.source for spec in stack.services for mount in volume_mounts(spec.task)}
     return [*stack.volumes, *(each.spec for each in snapshot.table(kinds.VOLUME) if each.spec.name in mounted)]
 
 
-def _check_clone(snapshot: Snapshot, name: str, clone: stacks.StackCopy, stored: stacks.Stack) -> None:
+def _check_clone_options(snapshot: Snapshot, name: str, clone: stacks.StackCopy, stored: stacks.Stack) -> None:
     _check_egress(snapshot, name, clone.egress)
     if stored.HasField("copy"):
         if stored.copy.source != clone.source or set(stored.copy.egress) != set(clone.egress):
@@ -181,7 +181,7 @@ def _check_egress(snapshot: Snapshot, name: str, destinations: Sequence[str]) ->
             raise PermissionDenied(f'allow-egress: the team of stack "{name}" may not connect to all of {text}')
 
 
-def _with_full_names(stack: Stack) -> Stack:
+def _with_full_volume_names(stack: Stack) -> Stack:
     """Returns a copy of the stack in which the volume for each `./path` mount is named with the whole stack name, as in
     a clone.
 
@@ -196,7 +196,7 @@ def _with_full_names(stack: Stack) -> Stack:
     return stack
 
 
-def _check_own_volumes(stack: Stack) -> None:
+def _check_writes_only_own_volumes(stack: Stack) -> None:
     """Raises FailedPrecondition if the stack writes to a volume that is not its own.
 
     A stack that expires must not write to the data of other stacks, and its own volumes are removed with it."""
@@ -211,14 +211,14 @@ def _check_own_volumes(stack: Stack) -> None:
                 )
 
 
-def _check_own_storage(snapshot: Snapshot, stack: Stack) -> None:
+def _check_no_shared_host_storage(snapshot: Snapshot, stack: Stack) -> None:
     """Raises FailedPrecondition if the stack writes to a host path or network share of another stack.
 
     A preview is deployed from the same Compose files as production, so it names production's host paths and shares."""
     others = (each.spec for each in snapshot.services if not each.spec.name.startswith(f"{stack.name}_"))
-    taken = {place for spec in others for place, _ in _writable_outside_storage(spec)}
+    taken = {place for spec in others for place, _ in _writable_external_storage(spec)}
     for spec in stack.services:
-        for place, source in _writable_outside_storage(spec):
+        for place, source in _writable_external_storage(spec):
             if place in taken:
                 raise FailedPrecondition(
                     f'stack "{stack.name}" expires, so it may not write to "{source}", where another stack keeps files; '
@@ -226,7 +226,7 @@ def _check_own_storage(snapshot: Snapshot, stack: Stack) -> None:
                 )
 
 
-def _writable_outside_storage(spec: ServiceSpec) -> Iterator[tuple[object, str]]:
+def _writable_external_storage(spec: ServiceSpec) -> Iterator[tuple[object, str]]:
     """Yields each host path, network share or plugin volume that the service mounts writable, with the source of its
     mount."""
     mounts = (mount for container in containers_of(spec.task) for mount in container.mounts if not mount.read_only)

@@ -67,7 +67,7 @@ def only_proves_backups(state: Rehearsal) -> bool:
 
 def next_stage(snapshot: Snapshot, rehearsal: Release) -> Stage | None:
     state, order = rehearsal.rehearsal, list(TITLES)
-    first = _release(snapshot, state.copy, state.first or 1)
+    first = _release_with_number(snapshot, state.copy, state.first or 1)
     has_worked = has_ever_served(first) and has_served(previous_release(snapshot, rehearsal))
     for stage in order[order.index(state.stage) + 1 :]:
         if only_proves_backups(state) and stage not in (Rehearsal.STAGE_PREVIOUS, Rehearsal.STAGE_CHECK):
@@ -123,7 +123,7 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
     state, clone = rehearsal.rehearsal, stack_named(snapshot, rehearsal.rehearsal.copy).copy
     options = ReleaseOptions(commit=rehearsal.commit, team=rehearsal.team, actor=rehearsal.actor)
     if state.stage == Rehearsal.STAGE_ROLLBACK:
-        first = copy_of(_release(snapshot, state.copy, state.first or 1))
+        first = copy_of(_release_with_number(snapshot, state.copy, state.first or 1))
         first.state = stacks.RELEASE_STATE_SERVED  # its tasks may have kept crashing during the migration
         return beginning.roll_back(
             ReleaseHistory(snapshot.with_changes([Update(first)]), state.copy, ids), first, options, now
@@ -135,7 +135,9 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
     if state.stage == Rehearsal.STAGE_NEW:
         original, options = stack_of(snapshot, rehearsal), replace(options, pruning=rehearsal.pruning)
     else:
-        original = ReleaseHistory(snapshot, rehearsal.stack, ids).as_served(previous_release(snapshot, rehearsal))
+        original = ReleaseHistory(snapshot, rehearsal.stack, ids).known_good_stack_of(
+            previous_release(snapshot, rehearsal)
+        )
         options = replace(
             options,
             pruning=stacks.PRUNING_WHEN_WRITTEN,  # of the restore's jobs and network
@@ -152,7 +154,7 @@ def submit(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) ->
     else:
         logins = []
         for spec in original.services:
-            logins += _logins(snapshot, rehearsal, spec.name, own_name(state.copy, rehearsal.stack, spec.name))
+            logins += _registry_logins(snapshot, rehearsal, spec.name, own_name(state.copy, rehearsal.stack, spec.name))
     return beginning.deploy(snapshot, stack, replace(options, logins=logins), now, ids=ids)
 
 
@@ -210,12 +212,12 @@ def _command_jobs(
         for check in state.spec.checks:
             if check.service == service and state.stage in CHECKS:
                 check_author(snapshot, rehearsal, check, job)
-        logins += _logins(snapshot, rehearsal, original, job.name)
+        logins += _registry_logins(snapshot, rehearsal, original, job.name)
         jobs.append(job)
     return jobs, logins
 
 
-def _logins(snapshot: Snapshot, rehearsal: Release, original: str, name: str) -> list[stacks.ReleaseLogin]:
+def _registry_logins(snapshot: Snapshot, rehearsal: Release, original: str, name: str) -> list[stacks.ReleaseLogin]:
     """Returns the registry logins of the service `original`, for the clone's service `name`."""
     stored = snapshot.table(kinds.SERVICE_LOGINS).get((service_named(snapshot, original) or types.Service()).id)
     given = [each.login for each in rehearsal.logins if each.service == original]
@@ -223,11 +225,11 @@ def _logins(snapshot: Snapshot, rehearsal: Release, original: str, name: str) ->
 
 
 def awaited_release(snapshot: Snapshot, rehearsal: Release) -> Release:
-    return _release(snapshot, rehearsal.rehearsal.copy, rehearsal.rehearsal.awaited)
+    return _release_with_number(snapshot, rehearsal.rehearsal.copy, rehearsal.rehearsal.awaited)
 
 
 def previous_release(snapshot: Snapshot, rehearsal: Release) -> Release:
-    return _release(snapshot, rehearsal.stack, rehearsal.rehearsal.previous)
+    return _release_with_number(snapshot, rehearsal.stack, rehearsal.rehearsal.previous)
 
 
 def previous_specs(snapshot: Snapshot, rehearsal: Release) -> Sequence[types.ServiceSpec]:
@@ -241,6 +243,6 @@ def new_specs(snapshot: Snapshot, rehearsal: Release) -> Sequence[types.ServiceS
     return [*staying, *rehearsal.contents.services]
 
 
-def _release(snapshot: Snapshot, stack: str, number: int) -> Release:
+def _release_with_number(snapshot: Snapshot, stack: str, number: int) -> Release:
     """The stack's release with this number. Empty if it is gone."""
     return snapshot.releases.with_number(stack, number) or Release()

@@ -68,13 +68,13 @@ def plan_volumes(
             continue
         if is_member and snapshot.teams.owner_of(source) != snapshot.teams.owner_of(clone.source):
             raise PermissionDenied(f'volume "{source}" is not of the team of "{clone.source}"; ask an administrator')
-        nodes = (_backup_nodes if clone.from_backups else _nodes_to_copy_on)(snapshot, source, mounting)
+        nodes = (_nodes_to_restore_on if clone.from_backups else _nodes_to_copy_on)(snapshot, source, mounting)
         restores = any(originals.get(spec.name, types.Service()).spec.clone.HasField("restore") for spec in mounting)
         if not nodes and not (restores and clone.from_backups and clone.rehearsal_id):
             lack = "no backups" if clone.from_backups else "no files on a node"
             warnings.append(f"volume {own} starts empty, because {source} has {lack}")
         for node in nodes:
-            _check_node(snapshot, node, source, mounting)
+            _check_node_can_run_clone(snapshot, node, source, mounting)
             clone.volumes.add(source=source, name=own, node_id=node.id)
     if clone.from_backups and not clone.volumes and not clone.rehearsal_id:
         raise FailedPrecondition(f'no volume of stack "{clone.source}" has backups; give it `x-backups`')
@@ -131,7 +131,7 @@ def _substitute_volumes(
     slots, ready = set(range(1, max(map(most_replicas, forms)) + 1)), set()
     for task in filter(is_serving, snapshot.tasks.of_service(service.id)):
         node = snapshot.nodes.get(task.node_id)
-        if node is not None and not any(_obstacles(snapshot, node, forms)):
+        if node is not None and not any(_reasons_node_cannot_run_clone(snapshot, node, forms)):
             ready.add(task.slot)
     for lost, spare in zip(sorted(slots - ready), sorted(ready - slots), strict=False):
         for mount in volume_mounts(service.spec.task):
@@ -174,14 +174,17 @@ def _nodes_to_copy_on(snapshot: Snapshot, volume: str, mounting: Sequence[types.
     """The nodes whose volume of this name the clone copies.
 
     If several nodes have a volume of this name, the clone needs no more of them than it has tasks."""
-    nodes = sorted(holders_of(snapshot, volume), key=lambda node: (any(_obstacles(snapshot, node, mounting)), node.id))
+    nodes = sorted(
+        holders_of(snapshot, volume),
+        key=lambda node: (any(_reasons_node_cannot_run_clone(snapshot, node, mounting)), node.id),
+    )
     tasks = Counter[str]()
     for spec in mounting:
         tasks[spec.name] = max(tasks[spec.name], len(nodes) if replicas_of(spec) is None else most_replicas(spec))
     return nodes[: max(1, tasks.total())]
 
 
-def _backup_nodes(snapshot: Snapshot, volume: str, mounting: Sequence[types.ServiceSpec]) -> list[types.Node]:
+def _nodes_to_restore_on(snapshot: Snapshot, volume: str, mounting: Sequence[types.ServiceSpec]) -> list[types.Node]:
     """Chooses the node that restores the volume's backup. Returns an empty list if the volume has no backups.
 
     The volume's own node is preferred, because a directory with backups may exist only there. If that node cannot run
@@ -190,15 +193,21 @@ def _backup_nodes(snapshot: Snapshot, volume: str, mounting: Sequence[types.Serv
     if declared is None or not declared.spec.backups.target:
         return []
     nodes = [*holders_of(snapshot, volume), *sorted(snapshot.nodes, key=lambda node: node.id)]
-    return [next((node for node in nodes if not any(_obstacles(snapshot, node, mounting))), nodes[0])]
+    return [
+        next((node for node in nodes if not any(_reasons_node_cannot_run_clone(snapshot, node, mounting))), nodes[0])
+    ]
 
 
-def _check_node(snapshot: Snapshot, node: types.Node, volume: str, mounting: Sequence[types.ServiceSpec]) -> None:
-    if obstacle := next(_obstacles(snapshot, node, mounting), ""):
+def _check_node_can_run_clone(
+    snapshot: Snapshot, node: types.Node, volume: str, mounting: Sequence[types.ServiceSpec]
+) -> None:
+    if obstacle := next(_reasons_node_cannot_run_clone(snapshot, node, mounting), ""):
         raise FailedPrecondition(f'volume "{volume}" would be copied on node "{node_name(node)}", but {obstacle}')
 
 
-def _obstacles(snapshot: Snapshot, node: types.Node, mounting: Sequence[types.ServiceSpec]) -> Iterator[str]:
+def _reasons_node_cannot_run_clone(
+    snapshot: Snapshot, node: types.Node, mounting: Sequence[types.ServiceSpec]
+) -> Iterator[str]:
     if node.status.state != types.NODE_STATE_READY:
         yield "that node is down; wait for it, or clone fewer replicas (`x-clone`) or the backups (--from-backups)"
     if node.spec.availability in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE):

@@ -48,13 +48,13 @@ class Submitted(NamedTuple):
 def deploy(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float, *, ids: IdSource) -> Submitted:
     """Begins a release of `stack`, which has valid specs with pinned images. Raises SwarmError."""
     history = ReleaseHistory(snapshot, stack.name, ids)
-    history.adopt(now)
+    history.record_manual_changes(now)
     stack = _with_failed_jobs_rerun(snapshot, stack)
     if any(map(is_hook, stack.services)) and not options.restores:
         stack = _with_hooks(history, stack, options, now)
-    trial = _try_on_draft(snapshot, stack, options.new_release(), now, ids)
+    trial = _dry_run_release(snapshot, stack, options.new_release(), now, ids)
     if not options.restores:
-        _check_replicas(snapshot, stack, trial)
+        _check_volumes_of_replicas(snapshot, stack, trial)
     if trial.is_whole and not trial.pruned and history.releases and _repeats_last_release(history, trial.draft, stack):
         shown = trial.draft.release
         shown.stack, shown.number, shown.state = stack.name, history.last.number, history.last.state
@@ -78,7 +78,7 @@ def roll_back(
 
     A dry run only returns the report lines and warnings. Raises SwarmError."""
     snapshot, release = history.snapshot, return_to(history, target, options, empty)
-    trial = _try_on_draft(snapshot, stack_of(history.snapshot, release), release, now, history.ids)
+    trial = _dry_run_release(snapshot, stack_of(history.snapshot, release), release, now, history.ids)
     if not dry_run:
         return Submitted(history.commits(), release)
     shown = trial.draft.release
@@ -110,19 +110,19 @@ def _with_hooks(history: ReleaseHistory, stack: Stack, options: ReleaseOptions, 
     A deployment that replaces no tasks runs no hooks, and leaves their order as it is."""
     snapshot, same = history.snapshot, deepcopy(stack)
     keep_order(same, current_objects(snapshot))
-    trial = _try_on_draft(snapshot, same, options.new_release(), now, history.ids)
+    trial = _dry_run_release(snapshot, same, options.new_release(), now, history.ids)
     if trial.is_whole and not any(replaces_tasks(snapshot, trial.draft.snapshot, spec.name) for spec in stack.services):
         return same
     return with_hooks(stack, helm_event_of(snapshot, history.name, history.releases))
 
 
-class _Trial(NamedTuple):
+class _DryRun(NamedTuple):
     draft: Draft
     pruned: Sequence[Remove]
     is_whole: bool  # false if a step has to wait for old tasks
 
 
-def _try_on_draft(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: IdSource) -> _Trial:
+def _dry_run_release(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: IdSource) -> _DryRun:
     """Plans the release and tries its steps on a draft, without committing them. Raises what the steps would raise."""
     planned = plan(stack, current_objects(snapshot), prune=bool(release.pruning))
     closing = "Nothing was rolled back." if release.source else NOTHING_DEPLOYED
@@ -131,13 +131,13 @@ def _try_on_draft(snapshot: Snapshot, stack: Stack, release: Release, now: float
     try:
         with suppress(StillHeld):
             draft.run(planned.steps)
-            return _Trial(draft, planned.pruned, is_whole=True)
+            return _DryRun(draft, planned.pruned, is_whole=True)
     except SwarmError as error:
         refuse([error], closing)
-    return _Trial(draft, planned.pruned, is_whole=False)
+    return _DryRun(draft, planned.pruned, is_whole=False)
 
 
-def _check_replicas(snapshot: Snapshot, stack: Stack, trial: _Trial) -> None:
+def _check_volumes_of_replicas(snapshot: Snapshot, stack: Stack, trial: _DryRun) -> None:
     after = trial.draft.snapshot if trial.is_whole else snapshot_with_specs(trial.draft.snapshot, stack.services)
     try:
         check_replica_volumes(snapshot, after, (spec.name for spec in stack.services))

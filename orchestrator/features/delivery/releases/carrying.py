@@ -33,7 +33,7 @@ NODE_RETRIES = Backoff(first=2.0, maximum=30.0, attempts=6)  # 30 to 60 s, which
 
 
 @dataclass(eq=False)
-class Carrier:
+class ReleaseRunner:
     """Carries out releases on the leader, and commits their transactions.
 
     `writing` is the API's write lock, so releases and API calls write one after another."""
@@ -53,10 +53,10 @@ class Carrier:
         for release in snapshot.releases:
             if needs_leader(snapshot, release, self.clock.wall()):
                 yield ObjectJob(
-                    f"release {release.number} of {release.stack}", partial(self._follow, release.id), release.id
+                    f"release {release.number} of {release.stack}", partial(self._run_release, release.id), release.id
                 )
 
-    async def _follow(self, release_id: str) -> None:
+    async def _run_release(self, release_id: str) -> None:
         while release := self.store.snapshot().releases.get(release_id):
             if not needs_leader(self.store.snapshot(), release, self.clock.wall()):
                 break

@@ -47,7 +47,7 @@ def interrupted_jobs(before: Snapshot, after: Snapshot, stack: str, pruned: Coll
     jobs = [service for service in services if running_task(before, service) is not None]
     if not jobs:
         return []
-    replaced = [service for service in services if _is_replaced(before, after, service)]
+    replaced = [service for service in services if _replaces_tasks_of(before, after, service)]
     names = {service.spec.name for service in replaced}
     has_database = any(may_convert_data(before, service) for service in replaced)
     return [
@@ -57,7 +57,7 @@ def interrupted_jobs(before: Snapshot, after: Snapshot, stack: str, pruned: Coll
     ]
 
 
-def _is_replaced(before: Snapshot, after: Snapshot, old: types.Service) -> bool:
+def _replaces_tasks_of(before: Snapshot, after: Snapshot, old: types.Service) -> bool:
     new = after.services[old.id]
     is_run_ended = new.runs != old.runs  # by a rollback
     return (
@@ -108,11 +108,11 @@ def _is_database(snapshot: Snapshot, service: types.Service) -> bool:
     A renamed database is recognized by its data, even before it has opened a port."""
     stack = Stack(service.spec.labels.get(STACK_LABEL, ""), services=[service.spec])
     return may_convert_data(snapshot, service) or any(
-        _successor_of(snapshot, stack, each) for each in removed_databases(snapshot, stack.name)
+        _find_data_successor(snapshot, stack, each) for each in removed_databases(snapshot, stack.name)
     )
 
 
-def _successor_of(snapshot: Snapshot, stack: Stack, database: types.ServiceSpec) -> types.ServiceSpec | None:
+def _find_data_successor(snapshot: Snapshot, stack: Stack, database: types.ServiceSpec) -> types.ServiceSpec | None:
     """Returns the service of `stack` that takes over the data of `database`, or None.
 
     That is the service with the same name or, after a rename, another service that writes the same data."""
@@ -147,7 +147,7 @@ def is_opening_data(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
     for service in services_of(snapshot, stack.name):
         if service.waiting or service.stopped or is_paused(service) or not _is_database(snapshot, service):
             continue
-        heir = _successor_of(snapshot, stack, service.spec)
+        heir = _find_data_successor(snapshot, stack, service.spec)
         if heir is None or not is_other_version(heir, service.spec) or has_been_ready(snapshot, service):
             continue
         tasks = list(filter(is_live, snapshot.tasks.of_service(service.id)))
@@ -163,7 +163,7 @@ def keep_database_versions(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
 
     Returns a warning for each, by service name."""
     warnings = {}
-    for spec, opened in _downgrades(snapshot, stack):
+    for spec, opened in _database_downgrades(snapshot, stack):
         spec.CopyFrom(with_version(spec, opened))
         keep_objects(snapshot, stack, spec)
         warnings[spec.name] = (
@@ -195,17 +195,17 @@ def fallback_spec(snapshot: Snapshot, rollback: Release, entry: ReleasedService)
         stays = rollback_endangers_data(snapshot, service, worked.spec) and has_been_ready(snapshot, service)
         return None if stays else restored_spec(snapshot, service, worked)[0]
     for opened in rollback.opened:  # the rollback has renamed it
-        is_heir = _successor_of(snapshot, Stack(rollback.stack, services=[service.spec]), opened) is not None
+        is_heir = _find_data_successor(snapshot, Stack(rollback.stack, services=[service.spec]), opened) is not None
         if is_heir and is_other_version(service.spec, opened) and not has_been_ready(snapshot, service):
             return with_version(service.spec, opened)
     return None
 
 
 def downgrade_warnings(snapshot: Snapshot, stack: Stack) -> list[str]:
-    return [downgrade_warning(spec) for spec, _ in _downgrades(snapshot, stack)]
+    return [downgrade_warning(spec) for spec, _ in _database_downgrades(snapshot, stack)]
 
 
-def _downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[types.ServiceSpec, types.ServiceSpec]]:
+def _database_downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[types.ServiceSpec, types.ServiceSpec]]:
     """Yields each spec of `stack` that would run on data which another version of the database has opened, with that
     version's spec."""
     running = (
@@ -214,13 +214,13 @@ def _downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[types.Servic
     removed = ((opened, None) for opened in removed_databases(snapshot, stack.name))
     seen: set[str] = set()
     for opened, service in (*running, *removed):
-        if opened and (heir := _successor_of(snapshot, stack, opened)) and heir.name not in seen:
+        if opened and (heir := _find_data_successor(snapshot, stack, opened)) and heir.name not in seen:
             seen.add(heir.name)
-            if is_other_version(heir, opened) and not (service and _has_only_added(snapshot, service, heir)):
+            if is_other_version(heir, opened) and not (service and _has_only_added_files(snapshot, service, heir)):
                 yield heir, opened
 
 
-def _has_only_added(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
+def _has_only_added_files(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
     """Whether a service without a declared role has only added to its data since the version `earlier`.
 
     False if no task has run, because then nothing shows what happened to the data."""

@@ -77,10 +77,10 @@ class Draft:
 
         Raises SwarmError or TransactionFull. The steps before the one that failed stay in the draft."""
         try:
-            self._run(steps)
+            self._apply_steps(steps)
         finally:
             self._warn(split_warnings(self.snapshot, self._written))
-            self._check()
+            self._check_transaction()
 
     def prune(self, stack: Stack) -> None:
         """Removes the services that `stack` does not name, as many as fit into the transaction. Raises SwarmError.
@@ -91,15 +91,15 @@ class Draft:
         try:
             with suppress(TransactionFull):
                 if steps := service_removals(stack, current):
-                    self._run(steps)
+                    self._apply_steps(steps)
                     return
                 for line in remove_objects(self, stack, current):
                     self.release.steps.append(line)
                 self.release.ClearField("pruning")
         finally:
-            self._check()
+            self._check_transaction()
 
-    def _check(self) -> None:
+    def _check_transaction(self) -> None:
         """Checks the draft's transaction. If that is refused, empties the draft and raises the error.
 
         A trial does not check image signatures, because the images of a rollback are verified after its trial."""
@@ -110,14 +110,14 @@ class Draft:
             self.snapshot, self.changes = self.base, []
             raise
 
-    def _run(self, steps: Sequence[plan.Step]) -> None:
+    def _apply_steps(self, steps: Sequence[plan.Step]) -> None:
         reported = set(self._entries)  # by an earlier transaction
         first_service = next(
             (step for step in steps if step.kind == "service" and not isinstance(step, plan.Remove)), None
         )
         for step in steps:
             # Services stay together: the scheduler must know all that share a volume before it places one.
-            if step is first_service and _fullness(self._size, self.changes) > 0.25 and not self.is_trial:
+            if step is first_service and _transaction_fullness(self._size, self.changes) > 0.25 and not self.is_trial:
                 raise TransactionFull
             try:
                 lines = list(execute(self, [step]))
@@ -132,9 +132,11 @@ class Draft:
         if step.kind == "service":
             self._write_service(step)
         elif step.kind == "network":
-            self._add(networks.create_network(self.snapshot, step.spec, ids=self.ids))
+            self._add_changes(networks.create_network(self.snapshot, step.spec, ids=self.ids))
         else:
-            self._add(plain.create_object(self.snapshot, kinds.KINDS[step.kind], packed(step.spec), ids=self.ids))
+            self._add_changes(
+                plain.create_object(self.snapshot, kinds.KINDS[step.kind], packed(step.spec), ids=self.ids)
+            )
 
     def update(self, step: plan.Update) -> bool:
         if step.kind == "service":
@@ -142,13 +144,13 @@ class Draft:
         if step.kind == "network":
             network = copy_of(step.stored)
             network.spec.CopyFrom(step.spec)
-            self._add([Update(network)])
+            self._add_changes([Update(network)])
             return True
         request = UpdateObjectRequest(
             reference=step.stored.id, spec=packed(step.spec), version=step.stored.meta.version
         )
         changes = plain.update_object(self.snapshot, kinds.KINDS[step.kind], request, ids=self.ids)
-        self._add(
+        self._add_changes(
             [self._store_as_newest_version(each.object) if isinstance(each, Create) else each for each in changes]
         )
         return bool(changes)
@@ -158,7 +160,9 @@ class Draft:
             spec = edit(service.spec)
             if not needs_default_port(spec):
                 del spec.image_ports[:]
-            self._add(services.update_service(self.snapshot, service, spec, service.meta.version, ids=self.ids).changes)
+            self._add_changes(
+                services.update_service(self.snapshot, service, spec, service.meta.version, ids=self.ids).changes
+            )
 
     def remove(self, step: plan.Remove) -> None:
         if step.kind == "service":
@@ -169,13 +173,13 @@ class Draft:
                 self._warn(
                     [f"the data of {service.spec.name} at {path} is deleted in seven days; to get it back: {back}"]
                 )
-            self._add(services.remove_service(self.snapshot, service))
+            self._add_changes(services.remove_service(self.snapshot, service))
             if opened is not None:
                 self.release.opened.append(opened)
         elif step.kind == "network":
-            self._add(networks.remove_network(self.snapshot, step.stored))
+            self._add_changes(networks.remove_network(self.snapshot, step.stored))
         else:
-            self._add(plain.remove_object(self.snapshot, kinds.KINDS[step.kind], step.stored))
+            self._add_changes(plain.remove_object(self.snapshot, kinds.KINDS[step.kind], step.stored))
 
     def _store_as_newest_version(self, new: Any) -> Change:
         """Returns the change that stores `new` as the newest version of its object.
@@ -215,10 +219,10 @@ class Draft:
                 changes = with_service_login(snapshot, changes, old.id, each.login)
         if not self.is_trial and self.release.source != RELEASE_SOURCE_AUTOMATIC_ROLLBACK:
             changes = with_edits(snapshot, changes, self.release.actor.user, self.release.number)
-        self._add(changes)
+        self._add_changes(changes)
         (new,) = self.snapshot.services.named(spec.name)
         self._written.append(new)
-        self._record(old, new, warnings)
+        self._record_service_in_release(old, new, warnings)
         return new.spec != old.spec
 
     def _create_or_update_service(self, old: types.Service, spec: types.ServiceSpec, *, take_routes: bool) -> Admitted:
@@ -238,7 +242,7 @@ class Draft:
             is_rollback=bool(self.release.restores),
         )
 
-    def _record(self, old: types.Service, new: types.Service, warnings: Sequence[str]) -> None:
+    def _record_service_in_release(self, old: types.Service, new: types.Service, warnings: Sequence[str]) -> None:
         if new.spec.name not in self._entries:
             self._entries[new.spec.name] = self.release.services.add(name=new.spec.name)
         entry = self._entries[new.spec.name]
@@ -257,7 +261,7 @@ class Draft:
                 *warnings,
                 f"the update of service {new.spec.name} is still paused; correct it, or roll it back",
             ]
-        if new.spec == old.spec and not new.stopped and (found := self._counts.of(new)).abandoned:
+        if new.spec == old.spec and not new.stopped and (found := self._task_counts.of(new)).abandoned:
             name = new.spec.name
             advice = swarmctl("service restart {}", name) if found.desired else swarmctl("service explain {}", name)
             lack = f"{found.running} of {found.expected} tasks running"
@@ -273,7 +277,7 @@ class Draft:
         return {key for revision in self.base.revisions for key in kinds.keys_used_by(revision.spec)}
 
     @cached_property
-    def _counts(self) -> TaskCounts:
+    def _task_counts(self) -> TaskCounts:
         return TaskCounts(self.base)
 
     def _can_fall_back_to(self, old: types.Service) -> bool:
@@ -285,7 +289,7 @@ class Draft:
             return False
         return UNFINISHED_DEPLOY not in old.spec.task.placement.constraints and not is_broken(self.base, old, self.now)
 
-    def _add(self, changes: list[Change]) -> None:
+    def _add_changes(self, changes: list[Change]) -> None:
         after = self.snapshot.with_changes(changes)
         size = self._size + sum(to_action(change).ByteSize() for change in changes)
         keys = set(map(key_of_change, changes))
@@ -294,7 +298,7 @@ class Draft:
         else:
             merged = merge_changes([*self.changes, *changes])
         if self.changes and changes and not self.is_trial:
-            if _fullness(size, merged) > 1:
+            if _transaction_fullness(size, merged) > 1:
                 raise TransactionFull
             if len(merged) < len(self.changes) + len(changes):
                 try:  # a transaction writes each object once, so two services cannot exchange ports in it
@@ -306,7 +310,7 @@ class Draft:
         self._keys |= keys
 
 
-def _fullness(size: int, changes: Sequence[Change]) -> float:
+def _transaction_fullness(size: int, changes: Sequence[Change]) -> float:
     """Returns how full a transaction is with these changes of `size` bytes.
 
     1.0 means that a limit, of bytes or of changes, is reached."""

@@ -70,18 +70,18 @@ class ReleaseHistory:
         return self.releases[-1]
 
     @property
-    def served(self) -> list[Release]:
+    def successful_releases(self) -> list[Release]:
         return list(filter(has_served, self.releases))
 
     @property
-    def ran(self) -> list[Release]:
+    def releases_that_ran(self) -> list[Release]:
         return list(filter(has_ever_served, self.releases))
 
     @property
     def unfinished(self) -> list[Release]:
         return [release for release in self.releases if not is_finished(release)]
 
-    def one_way_since(self, target: Release) -> Release | None:
+    def find_one_way_release_since(self, target: Release) -> Release | None:
         """Returns the one-way release that a rollback to `target` would undo, or None.
 
         A release is one-way if earlier versions failed on its migrated data. It is ignored once a rollback past it has
@@ -101,18 +101,18 @@ class ReleaseHistory:
             self.releases[place] = copy_of(release)
         return self.releases[place]
 
-    def served_stack(self) -> Stack:
+    def last_successful_stack(self) -> Stack:
         """Returns the stack of the last release that served (ran successfully). Empty if none has."""
-        return self.as_served(self.served[-1]) if self.served else Stack(self.name)
+        return self.known_good_stack_of(self.successful_releases[-1]) if self.successful_releases else Stack(self.name)
 
-    def ever_served_stack(self) -> Stack:
+    def last_stack_that_ran(self) -> Stack:
         """Returns the stack of the last release that served, even if its tasks have kept crashing since. Empty if none
         has served.
 
         The volumes of a crashing release still have the newest data."""
-        return self.as_served(self.ran[-1]) if self.ran else Stack(self.name)
+        return self.known_good_stack_of(self.releases_that_ran[-1]) if self.releases_that_ran else Stack(self.name)
 
-    def as_served(self, release: Release) -> Stack:
+    def known_good_stack_of(self, release: Release) -> Stack:
         """Returns the stack of a successful release, without the unproven changes of other releases.
 
         A release's contents describe the whole stack, including services that other releases were updating at the time.
@@ -120,11 +120,11 @@ class ReleaseHistory:
         stack = stack_of(self.snapshot, release)
         earlier = [each for each in self.releases if each.number < release.number]
         served = list(filter(has_served, earlier))
-        tried = {name for each in earlier for name in services_changed_by(each)} - _services_proved_by(release)
+        tried = {name for each in earlier for name in services_changed_by(each)} - _services_tested_by(release)
         if not served:
             return stack
         for spec in [each for each in stack.services if each.name in tried]:
-            source = next((each for each in reversed(served) if spec.name in _services_proved_by(each)), served[0])
+            source = next((each for each in reversed(served) if spec.name in _services_tested_by(each)), served[0])
             stack.services.remove(spec)
             if good := next((each for each in source.contents.services if each.name == spec.name), None):
                 stack.services.append(deepcopy(good))
@@ -154,17 +154,17 @@ class ReleaseHistory:
         self.set_contents(release, stack)
         return release
 
-    def written(self, release: Release, stack: Stack) -> None:
+    def mark_objects_written(self, release: Release, stack: Stack) -> None:
         """Records that the release has written all its objects, with `stack` as the result.
 
         Its state becomes UPDATING."""
         self.set_contents(release, stack)
         release.state = stacks.RELEASE_STATE_UPDATING
-        others = {spec.name for spec in stack.services} - _services_proved_by(release)
-        release.changes[:] = differences(self.served_stack(), stack, ignored=others)
+        others = {spec.name for spec in stack.services} - _services_tested_by(release)
+        release.changes[:] = differences(self.last_successful_stack(), stack, ignored=others)
         release.ClearField("logins")
 
-    def adopt(self, now: float) -> None:
+    def record_manual_changes(self, now: float) -> None:
         """Records the current state as a release if none describes it, so that a rollback can return to it."""
         if self.unfinished:
             return
@@ -172,13 +172,14 @@ class ReleaseHistory:
         # A paused release was accepted, so a later failure must not undo its other services.
         is_broken = self.releases and has_failed(self.last) and self.last.state != stacks.RELEASE_STATE_PAUSED
         if is_broken and not all(
-            is_converged_and_stable(self.snapshot, each, now) or self._is_taken_over(each) for each in services
+            is_converged_and_stable(self.snapshot, each, now) or self._was_changed_after_last_release(each)
+            for each in services
         ):
             return
-        stack = capture_stack(self.snapshot.with_changes(self._revert_unserved_updates(services)), self.name)
-        if (stack.services or self.served) and any(differences(self.served_stack(), stack)):
+        stack = capture_stack(self.snapshot.with_changes(self._revert_unproven_updates(services)), self.name)
+        if (stack.services or self.successful_releases) and any(differences(self.last_successful_stack(), stack)):
             release = self.add(Release(source=stacks.RELEASE_SOURCE_ADOPTED), stack)
-            self.written(release, stack)
+            self.mark_objects_written(release, stack)
             release.state = stacks.RELEASE_STATE_SERVED
 
     def commits(self, writes: Sequence[Change] = ()) -> Commits:
@@ -187,7 +188,12 @@ class ReleaseHistory:
         `writes` change the stack's objects. They stay in one transaction, and so do the releases.
         Usually everything fits into one transaction."""
         deployed = [each for each in self.releases if each.one_way or (has_served(each) and not each.restores)]
-        kept = [*self.releases[-KEPT_RELEASES:], *deployed[-KEPT_SERVED:], *self.served[-1:], *self.unfinished]
+        kept = [
+            *self.releases[-KEPT_RELEASES:],
+            *deployed[-KEPT_SERVED:],
+            *self.successful_releases[-1:],
+            *self.unfinished,
+        ]
         if len(self.releases) > KEPT_RELEASES:
             kept += self._releases_needed_by_backups()
         stack = copy_of(stack_named(self.snapshot, self.name))
@@ -215,15 +221,17 @@ class ReleaseHistory:
             if release.id in ids or has_adopted or release.number == restored:
                 yield release
 
-    def _is_taken_over(self, service: Service) -> bool:
+    def _was_changed_after_last_release(self, service: Service) -> bool:
         """Whether the last release was superseded, and the service has a revision that this release did not give it."""
         released = {each.revision_id for each in self.last.services}
         return self.last.state == stacks.RELEASE_STATE_SUPERSEDED and service.revision_id not in released
 
-    def _revert_unserved_updates(self, services: Sequence[Service]) -> Iterator[Change]:
+    def _revert_unproven_updates(self, services: Sequence[Service]) -> Iterator[Change]:
         """Yields changes that return each service to its last successful revision, if its current one has not succeeded
         yet."""
-        released = {each.revision_id for each in self.served[-1].services} if self.served else set()
+        released = (
+            {each.revision_id for each in self.successful_releases[-1].services} if self.successful_releases else set()
+        )
         for service in services:
             if service.revision_id in released:
                 continue
@@ -262,7 +270,7 @@ def end(release: Release, state: stacks.ReleaseState.ValueType, error: SwarmErro
     release.ClearField("logins")
 
 
-def _services_proved_by(release: Release) -> set[str]:
+def _services_tested_by(release: Release) -> set[str]:
     """Returns the names of the services whose specs are known to work if this release has succeeded."""
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return {spec.name for spec in release.contents.services}

@@ -49,7 +49,7 @@ def with_hooks(stack: Stack, event: str) -> Stack:
     stack = deepcopy(stack)
     order_hooks(stack, f"pre-{event}", f"post-{event}")
     for spec in filter(is_hook, stack.services):
-        if event == "upgrade" and _runs_at(spec, event):
+        if event == "upgrade" and _runs_at_event(spec, event):
             spec.task.force_update += 1
     return stack
 
@@ -60,21 +60,21 @@ def skip_hook_unless_due(snapshot: Snapshot, name: str, changes: list[Change], e
     `changes` write the hook with this name."""
     after = snapshot.with_changes(changes)
     (new,) = map(copy_of, after.services.named(name))
-    if not replaces_tasks(snapshot, after, name) or _is_due(new.spec, service_named(snapshot, name), event):
+    if not replaces_tasks(snapshot, after, name) or _is_hook_due(new.spec, service_named(snapshot, name), event):
         return changes
     skip_run(snapshot, new, now)
     return merge_changes([*changes, Update(new)])
 
 
-def _is_due(spec: types.ServiceSpec, old: types.Service | None, event: str) -> bool:
+def _is_hook_due(spec: types.ServiceSpec, old: types.Service | None, event: str) -> bool:
     """Whether the hook must run at this event.
 
     A hook that only installs is tried until it has completed, and never runs after that."""
-    if old is None or _runs_at(spec, "upgrade"):
-        return _runs_at(spec, event)
+    if old is None or _runs_at_event(spec, "upgrade"):
+        return _runs_at_event(spec, event)
     run = last_run(old)
     return run is None or run.failed or not run.HasField("ended_at")
 
 
-def _runs_at(spec: types.ServiceSpec, event: str) -> bool:
+def _runs_at_event(spec: types.ServiceSpec, event: str) -> bool:
     return any(phase.endswith(event) for phase in phases_of(spec))

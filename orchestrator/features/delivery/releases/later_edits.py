@@ -52,19 +52,19 @@ class LaterEdits:
     def exist(self) -> bool:
         return bool(self._services)
 
-    def kept(self) -> Stack:
+    def stack_with_edits(self) -> Stack:
         """Returns the stack to write: the release's desired state, with the later changes of other commands applied to
         it."""
         if not self.exist:
             return self.stack
-        made = self._with_settings_of(self._running, self.stack)
+        made = self._with_edited_settings_from(self._running, self.stack)
         for service in self._services:
             keep_objects(self.snapshot, made, by_name(made, "service")[service.spec.name])
         return made
 
-    def left_out(self, written: Stack) -> Stack:
+    def stack_without_edits(self, written: Stack) -> Stack:
         """Returns the stack `written` with the release's own values in place of the later changes of other commands."""
-        return self._with_settings_of(self.stack, written) if self.exist else written
+        return self._with_edited_settings_from(self.stack, written) if self.exist else written
 
     def warnings(self) -> Iterator[str]:
         for service in self._services:
@@ -72,10 +72,10 @@ class LaterEdits:
             for edit in commands_since(service, self._since):
                 if settings := differing.intersection(edit.settings):
                     yield f"{describe_edit(edit, settings, service)} meanwhile, and release {self.release.number} keeps that"
-        if names := [spec.name for _, spec in self._replaced_files()]:
+        if names := [spec.name for _, spec in self._replaced_secrets_and_configs()]:
             yield f"release {self.release.number} keeps the newer content of {some_of(names, MAX_NAMED)}"
 
-    def overtaken(self, before: Stack) -> str:
+    def describe_conflicting_edit(self, before: Stack) -> str:
         """Describes a later command that gave another value to a setting which the release changes. Empty if there is
         none.
 
@@ -88,7 +88,7 @@ class LaterEdits:
             for edit in commands_since(service, self._since):
                 if settings := own.intersection(edit.settings):
                     return describe_edit(edit, settings, service)
-        for kind, spec in self._replaced_files():
+        for kind, spec in self._replaced_secrets_and_configs():
             if by_name(before, kind).get(spec.name, spec).data != spec.data:
                 return f"another command changed {kind} {spec.name}"
         return ""
@@ -96,7 +96,7 @@ class LaterEdits:
     def _edited_settings(self, service: Service) -> set[str]:
         return settings_of(commands_since(service, self._since))
 
-    def _replaced_files(self) -> Iterator[tuple[Kind, FileSpec]]:
+    def _replaced_secrets_and_configs(self) -> Iterator[tuple[Kind, FileSpec]]:
         """Yields the release's secrets and configs for which a later command has given a service newer content."""
         edited = [with_settings(ServiceSpec(), each.spec, self._edited_settings(each)) for each in self._services]
         used = {(kind.name, each.name) for spec in edited for kind, each in kinds.references(spec.task)}
@@ -108,13 +108,13 @@ class LaterEdits:
                 if is_newer and (kind, spec.name) in used:
                     yield kind, spec
 
-    def _with_settings_of(self, source: Stack, stack: Stack) -> Stack:
+    def _with_edited_settings_from(self, source: Stack, stack: Stack) -> Stack:
         made = deepcopy(stack)
         specs, sources = by_name(made, "service"), by_name(source, "service")
         for service in self._services:
             name = service.spec.name
             specs[name].CopyFrom(with_settings(specs[name], sources[name], self._edited_settings(service)))
-        for kind, spec in self._replaced_files():
+        for kind, spec in self._replaced_secrets_and_configs():
             if spec.name in by_name(made, kind) and spec.name in by_name(source, kind):
                 by_name(made, kind)[spec.name].CopyFrom(by_name(source, kind)[spec.name])
         return made

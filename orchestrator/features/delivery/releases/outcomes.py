@@ -40,7 +40,7 @@ class ReleaseOutcome(NamedTuple):
     warnings: Sequence[str] = ()
 
 
-class _Measured(NamedTuple):
+class _ServiceProgress(NamedTuple):
     entry: stacks.ReleasedService
     service: types.Service
     progress: RolloutProgress
@@ -50,10 +50,10 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Relea
     taken = services_taken_over(release, snapshot.releases.named(release.stack))
     deciding = [entry for entry in release.services if entry.decides]
     try:
-        measured = [_measure(snapshot, release, entry, now) for entry in deciding if entry.name not in taken]
+        measured = [_measure_service(snapshot, release, entry, now) for entry in deciding if entry.name not in taken]
     except Conflict as error:
         return ReleaseOutcome(stacks.RELEASE_STATE_SUPERSEDED, error)
-    if failure := _failure(snapshot, release, measured):
+    if failure := _outcome_if_failed(snapshot, release, measured):
         return failure
     if any(each.progress.outcome != OUTCOME_CONVERGED for each in measured):
         return ReleaseOutcome(stable_in=earliest(each.progress.stable_in or None for each in measured))
@@ -76,7 +76,9 @@ def outcome_of(snapshot: Snapshot, release: stacks.Release, now: float) -> Relea
     return ReleaseOutcome(stacks.RELEASE_STATE_PAUSED if is_partial else stacks.RELEASE_STATE_SERVED, warnings=warnings)
 
 
-def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.ReleasedService, now: float) -> _Measured:
+def _measure_service(
+    snapshot: Snapshot, release: stacks.Release, entry: stacks.ReleasedService, now: float
+) -> _ServiceProgress:
     """Measures the progress of one service of the release.
 
     Raises Conflict if another command has removed the service or overridden the release's change."""
@@ -88,7 +90,7 @@ def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.Released
     is_replaced = own.is_undone(snapshot) if own.settings else service.revision_id != entry.revision_id
     if is_replaced and is_automatic_rollback(service) and not own.describe_overriding_edit():
         message = f"the update of service {entry.name} failed and was rolled back: {service.update_status.reason}"
-        return _Measured(entry, service, RolloutProgress(OUTCOME_ROLLED_BACK, message))
+        return _ServiceProgress(entry, service, RolloutProgress(OUTCOME_ROLLED_BACK, message))
     if is_replaced and not own.settings:
         who = own.later[0].user if own.later else ""
         raise Conflict(f"{who or 'another command'} changed service {entry.name}")
@@ -97,10 +99,12 @@ def _measure(snapshot: Snapshot, release: stacks.Release, entry: stacks.Released
         raise Conflict(progress.message)
     if service.revision_id == entry.revision_id and (crash := crash_after_update(snapshot, service, entry.before)):
         progress = RolloutProgress(OUTCOME_FAILED, f"service {entry.name} crashed after its update: {crash}")
-    return _Measured(entry, service, progress)
+    return _ServiceProgress(entry, service, progress)
 
 
-def _failure(snapshot: Snapshot, release: stacks.Release, measured: Sequence[_Measured]) -> ReleaseOutcome | None:
+def _outcome_if_failed(
+    snapshot: Snapshot, release: stacks.Release, measured: Sequence[_ServiceProgress]
+) -> ReleaseOutcome | None:
     """Returns the outcome of a release in which a service has failed.
 
     Returns None if no service has failed, or if the others may continue first."""
@@ -111,7 +115,7 @@ def _failure(snapshot: Snapshot, release: stacks.Release, measured: Sequence[_Me
     if release.restores:  # it has to learn of all services that it breaks
         rolls_back = any(fallback_spec(snapshot, release, each.entry) for each in failed)
         awaited = [each for each in awaited if not any(map(is_unplaceable, each.progress.pending))]
-    elif rolls_back := any(_rolls_back(snapshot, release, each.service.spec) for each in failed):
+    elif rolls_back := any(_failure_causes_rollback(snapshot, release, each.service.spec) for each in failed):
         awaited = []
     state = stacks.RELEASE_STATE_ROLLED_BACK if rolls_back else stacks.RELEASE_STATE_FAILED
     error = DeadlineExceeded(failed[0].progress.message)
@@ -142,7 +146,7 @@ def any_rolls_back(snapshot: Snapshot, specs: Iterable[types.ServiceSpec]) -> bo
     return any(failure_action(snapshot, spec) == types.FAILURE_ACTION_ROLLBACK for spec in specs)
 
 
-def _rolls_back(snapshot: Snapshot, release: stacks.Release, failed: types.ServiceSpec) -> bool:
+def _failure_causes_rollback(snapshot: Snapshot, release: stacks.Release, failed: types.ServiceSpec) -> bool:
     """Whether the failure of this service rolls the release back.
 
     A job without a failure action of its own causes a rollback if any service of the release has the failure action

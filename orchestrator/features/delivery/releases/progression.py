@@ -61,13 +61,13 @@ def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) 
         return give_up(snapshot, release, now, ids=ids, error=Conflict("the swarm was restored before it had ended"))
     release = history.edit(release)
     if release.state == stacks.RELEASE_STATE_PENDING:
-        return Advance(history.commits(_write(history, release, now)))
+        return Advance(history.commits(_write_objects(history, release, now)))
     if has_outcome(release) or release.pruning == stacks.PRUNING_WHEN_WRITTEN:
-        commits = history.commits(_prune(history, release, now))
+        commits = history.commits(_prune_objects(history, release, now))
         if commits or has_outcome(release):
             return Advance(commits)
     outcome = outcome_of(snapshot, release, now)
-    _conclude(history, release, outcome)
+    _apply_outcome(history, release, outcome)
     return Advance(history.commits(), min(RECHECK, outcome.stable_in or RECHECK))
 
 
@@ -84,7 +84,7 @@ def give_up(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource, 
     return Advance(history.commits())
 
 
-def _conclude(history: ReleaseHistory, release: Release, outcome: ReleaseOutcome) -> None:
+def _apply_outcome(history: ReleaseHistory, release: Release, outcome: ReleaseOutcome) -> None:
     release.failed_service = next(iter(outcome.failed), "")
     release.warnings.extend(outcome.warnings)
     if outcome.error is None:
@@ -97,7 +97,7 @@ def _conclude(history: ReleaseHistory, release: Release, outcome: ReleaseOutcome
         undo(history, release, outcome.error)
 
 
-def _write(history: ReleaseHistory, release: Release, now: float) -> list[Change]:
+def _write_objects(history: ReleaseHistory, release: Release, now: float) -> list[Change]:
     """Returns the next changes that write the objects of a pending release.
 
     It plans again each time, and takes as many steps as fit into one transaction."""
@@ -106,11 +106,11 @@ def _write(history: ReleaseHistory, release: Release, now: float) -> list[Change
         return []
     stack, current = desired_stack(snapshot, release), current_objects(snapshot)
     is_late = now >= seconds_of(release.meta.updated_at) + leave_timeout(stack, current)
-    is_held = _end_if_overridden(history, release, stack) or _is_queued(history, release)
-    if is_held or not _settle_database_versions(history, release, stack, is_late=is_late):
+    is_held = _end_if_overridden(history, release, stack) or _waits_for_earlier_release(history, release)
+    if is_held or not _try_to_keep_database_versions(history, release, stack, is_late=is_late):
         return []
     later = LaterEdits(snapshot, release, stack)
-    stack = later.kept()
+    stack = later.stack_with_edits()
     planned = plan(stack, current, prune=bool(release.pruning))
     draft = Draft(snapshot, copy_of(release), now, history.ids)
     is_whole = False
@@ -124,7 +124,7 @@ def _write(history: ReleaseHistory, release: Release, now: float) -> list[Change
         if not isinstance(error, StillHeld) or (is_late and not draft.changes):
             rolls_back = not release.restores and any_rolls_back(snapshot, stack.services)
             state = stacks.RELEASE_STATE_ROLLED_BACK if rolls_back else stacks.RELEASE_STATE_FAILED
-            _conclude(history, release, ReleaseOutcome(state, error))
+            _apply_outcome(history, release, ReleaseOutcome(state, error))
             return []
     if _waits_for_jobs(release, draft, [step.stored.spec.name for step in planned.pruned if step.kind == "service"]):
         return []
@@ -134,10 +134,13 @@ def _write(history: ReleaseHistory, release: Release, now: float) -> list[Change
     if is_whole:
         pruned = [step.stored.id for step in planned.pruned]
         release.warnings.extend(later.warnings())
-        _mark_written(
-            history, release, later.left_out(capture_stack(draft.snapshot, release.stack, without=pruned)), pruned
+        _finish_writing(
+            history,
+            release,
+            later.stack_without_edits(capture_stack(draft.snapshot, release.stack, without=pruned)),
+            pruned,
         )
-        _record_roles(release, draft.snapshot)
+        _record_service_roles(release, draft.snapshot)
     return draft.changes
 
 
@@ -147,12 +150,12 @@ def _end_if_overridden(history: ReleaseHistory, release: Release, stack: Stack) 
     Returns whether it did."""
     if release.restores or not (later := LaterEdits(history.snapshot, release, stack)).exist:
         return False
-    if sentence := later.overtaken(history.ever_served_stack()):
+    if sentence := later.describe_conflicting_edit(history.last_stack_that_ran()):
         end(release, stacks.RELEASE_STATE_SUPERSEDED, Conflict(sentence))
     return bool(sentence)
 
 
-def _record_roles(release: Release, after: Snapshot) -> None:
+def _record_service_roles(release: Release, after: Snapshot) -> None:
     """Records the roles of the services with writable mounts, for the command to show."""
     for service in release.services:
         if (
@@ -164,17 +167,17 @@ def _record_roles(release: Release, after: Snapshot) -> None:
             service.role = str(role_of(after, stored))
 
 
-def _mark_written(history: ReleaseHistory, release: Release, result: Stack, pruned: Sequence[str]) -> None:
-    served, written = by_name(history.served_stack(), "service"), by_name(result, "service")
+def _finish_writing(history: ReleaseHistory, release: Release, result: Stack, pruned: Sequence[str]) -> None:
+    served, written = by_name(history.last_successful_stack(), "service"), by_name(result, "service")
     for service in release.services:
         if service.name not in release.kept:
             service.decides |= served.get(service.name) != written.get(service.name)
-    history.written(release, result)
+    history.mark_objects_written(release, result)
     if not pruned:
         release.ClearField("pruning")
 
 
-def _is_queued(history: ReleaseHistory, release: Release) -> bool:
+def _waits_for_earlier_release(history: ReleaseHistory, release: Release) -> bool:
     """Whether an earlier release has yet to write one of this release's services.
 
     If so, this also records in `release` the jobs that the earlier release waits for."""
@@ -194,7 +197,7 @@ def _order_jobs_last(steps: Sequence[Step]) -> list[Step]:
     return sorted(steps, key=lambda step: isinstance(step, Update) and step.kind == "service" and is_job(step.spec))
 
 
-def _settle_database_versions(history: ReleaseHistory, release: Release, stack: Stack, *, is_late: bool) -> bool:
+def _try_to_keep_database_versions(history: ReleaseHistory, release: Release, stack: Stack, *, is_late: bool) -> bool:
     """Makes the rollback of a deployment keep the database versions that have opened their data.
 
     Returns False while those versions are not known."""
@@ -229,10 +232,10 @@ def _record_awaited_jobs(release: Release, jobs: Iterable[str]) -> None:
         )
 
 
-def _prune(history: ReleaseHistory, release: Release, now: float) -> list[Change]:
+def _prune_objects(history: ReleaseHistory, release: Release, now: float) -> list[Change]:
     draft = Draft(history.snapshot, copy_of(release), now, history.ids)
     try:
-        draft.prune(LaterEdits(history.snapshot, release, desired_stack(history.snapshot, release)).kept())
+        draft.prune(LaterEdits(history.snapshot, release, desired_stack(history.snapshot, release)).stack_with_edits())
     except SwarmError as error:
         end(draft.release, release.state, error)
     if _waits_for_jobs(release, draft):

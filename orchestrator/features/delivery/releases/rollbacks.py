@@ -51,7 +51,7 @@ def return_to(
     """Adds the release that rolls the whole stack back to `target`, because a user asks for it.
 
     `empty` names the volumes that are known to have no files."""
-    stack = history.as_served(target)
+    stack = history.known_good_stack_of(target)
     own = {spec.name for spec in (*stack.secrets, *stack.configs)}
     kept = {key for revision in history.snapshot.revisions for key in kinds.keys_used_by_task(revision.spec.task)}
     for spec in stack.services:
@@ -60,7 +60,7 @@ def return_to(
                 reference.id = ""  # the newest version: external secrets may have been rotated since
     release = _new_rollback_release(target, options, stacks.RELEASE_SOURCE_ROLLBACK)
     release.warnings.extend(downgrade_warnings(history.snapshot, stack))
-    return _add_rollback(history, release, stack, spared=(), empty=empty)
+    return _add_rollback_release(history, release, stack, spared=(), empty=empty)
 
 
 def undo(history: ReleaseHistory, failed: Release, error: SwarmError) -> None:
@@ -68,30 +68,30 @@ def undo(history: ReleaseHistory, failed: Release, error: SwarmError) -> None:
 
     No rollback follows if no release has succeeded, if the deployment changed nothing, or if a one-way release is in
     the way."""
-    stack, earlier = history.ever_served_stack(), [each for each in history.releases if each.number < failed.number]
+    stack, earlier = history.last_stack_that_ran(), [each for each in history.releases if each.number < failed.number]
     before = next((each for each in reversed(earlier) if each.state in _SETTLED), Release())
     since = next(each for each in history.releases if each.number > before.number).meta.created_index
-    one_way = history.one_way_since(history.ran[-1]) if stack.services else None
+    one_way = history.find_one_way_release_since(history.releases_that_ran[-1]) if stack.services else None
     if one_way:
         error = type(error)(f"{error}; the stack stays as it is, because release {one_way.number} is one-way")
-    if one_way or not (stack.services and _has_written(history.snapshot, failed, before, since)):
+    if one_way or not (stack.services and _has_changed_anything(history.snapshot, failed, before, since)):
         end(failed, stacks.RELEASE_STATE_FAILED, error)
         return
     release = _new_rollback_release(
-        history.ran[-1],
+        history.releases_that_ran[-1],
         options_for_undoing(failed, _requester_options(failed)),
         stacks.RELEASE_SOURCE_AUTOMATIC_ROLLBACK,
     )
     spared = _untouched_services(history, failed, services_named_by(failed))
     current = {service.spec.name for service in services_of(history.snapshot, history.name)}
-    stack.services = [spec for spec in stack.services if spec.name in current or _has_removed(failed, spec.name)]
+    stack.services = [spec for spec in stack.services if spec.name in current or _removes_service(failed, spec.name)]
     release.kept.extend(_keep_later_versions(history, stack, spared, since))
-    _keep_objects_of_others(history, failed, stack)
+    _keep_objects_of_running_releases(history, failed, stack)
     end(failed, stacks.RELEASE_STATE_ROLLED_BACK, error)
-    failed.undone_by = _add_rollback(history, release, stack, spared).number
+    failed.undone_by = _add_rollback_release(history, release, stack, spared).number
 
 
-def _has_written(snapshot: Snapshot, failed: Release, before: Release, since: int) -> bool:
+def _has_changed_anything(snapshot: Snapshot, failed: Release, before: Release, since: int) -> bool:
     """Whether the failed release has made new revisions, or differs from the release `before`.
 
     The revisions of the releases that it superseded are included. `since` is the log index at which the first of those
@@ -116,7 +116,7 @@ def _keep_later_versions(history: ReleaseHistory, stack: Stack, spared: Collecti
             if each and not snapshot.describe_missing_object(each.spec.task)
         )
         ran = next((each for each in revisions if each.meta.created_index < since), None)
-        if ran is None or ran.meta.created_index <= history.ran[-1].meta.created_index:
+        if ran is None or ran.meta.created_index <= history.releases_that_ran[-1].meta.created_index:
             continue
         if name in spared or is_job(ran.spec) or any(common_data(ran.spec, old) for old in gone):
             continue
@@ -145,7 +145,7 @@ def recover(history: ReleaseHistory, rollback: Release, error: SwarmError, broke
     release.kept.extend([*rollback.kept, *recovered])
     spared = _untouched_services(history, rollback, recovered)
     end(rollback, stacks.RELEASE_STATE_ROLLED_BACK, error)
-    rollback.undone_by = _add_rollback(history, release, stack, spared).number
+    rollback.undone_by = _add_rollback_release(history, release, stack, spared).number
 
 
 def _untouched_services(history: ReleaseHistory, release: Release, named: Collection[str]) -> set[str]:
@@ -156,13 +156,13 @@ def _untouched_services(history: ReleaseHistory, release: Release, named: Collec
     taken, untouched = services_taken_over(release, history.releases), set()
     for service in services_of(history.snapshot, history.name):
         name, is_older = service.spec.name, service.meta.created_index < release.meta.created_index
-        is_touched = name in named or (is_older and _has_removed(release, name))
+        is_touched = name in named or (is_older and _removes_service(release, name))
         if name in taken or not is_touched:
             untouched.add(name)
     return untouched
 
 
-def _has_removed(release: Release, name: str) -> bool:
+def _removes_service(release: Release, name: str) -> bool:
     """Whether the release has removed the service `name`, or will remove it.
 
     The service must have existed before the release."""
@@ -171,7 +171,7 @@ def _has_removed(release: Release, name: str) -> bool:
     return all(spec.name != name for spec in release.contents.services)
 
 
-def _keep_objects_of_others(history: ReleaseHistory, failed: Release, stack: Stack) -> None:
+def _keep_objects_of_running_releases(history: ReleaseHistory, failed: Release, stack: Stack) -> None:
     """Protects the networks, secrets and configs of releases that began before `failed` and still run.
 
     It marks them as external in `stack`."""
@@ -199,7 +199,7 @@ def _new_rollback_release(target: Release, options: ReleaseOptions, source: stac
     return release
 
 
-def _add_rollback(
+def _add_rollback_release(
     history: ReleaseHistory, release: Release, stack: Stack, spared: Collection[str], empty: Collection[str] = ()
 ) -> Release:
     snapshot, current = history.snapshot, current_objects(history.snapshot)
@@ -218,7 +218,7 @@ def _add_rollback(
     if members := [spec.name for spec in stack.services if spec.name in specs and keep_quorum(spec, specs[spec.name])]:
         release.warnings.append(f"the rollback keeps the label {QUORUM_LABEL} of {some_of(members)}")
     unwritten = unwritten_volumes(snapshot, stack, empty)
-    release.warnings.extend(keep_volumes(stack, history.ever_served_stack(), unwritten))
+    release.warnings.extend(keep_volumes(stack, history.last_stack_that_ran(), unwritten))
     release.warnings.extend(checks.warnings(stack, current, prune=True))
     if guarded:
         release.warnings.append(f"the rollback keeps the guards of {some_of(list(map(str, guarded)), MAX_NAMED)}")
@@ -236,7 +236,7 @@ def _add_rollback(
     if release.source == stacks.RELEASE_SOURCE_ROLLBACK:
         for each in describe_data_left_behind(snapshot, stack, prune=True, empty=empty):
             release.warnings.append(f"the rollback changes which data is live: {each}")
-    release.warnings.extend(_password_warnings(LaterEdits(snapshot, release, stack).kept(), running))
+    release.warnings.extend(_password_warnings(LaterEdits(snapshot, release, stack).stack_with_edits(), running))
     return history.add(release, stack)
 
 

@@ -45,7 +45,7 @@ def conclude(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) 
     elif risk:
         rehearsal.warnings.append(risk)
         risk = ""
-    commits = _release_or_hold(ledger, rehearsal, [risk] if risk else [], now, ids)
+    commits = _release_or_await_approval(ledger, rehearsal, [risk] if risk else [], now, ids)
     if has_served(rehearsal):
         rehearsal.steps.append("The rehearsal has passed")
     return ledger.commits(ids, merge_into_commits([Update(rehearsal)], commits))
@@ -79,7 +79,7 @@ def approve(
             request.rehearsal_id = made.release.id
             return made._replace(commits=ledger.commits(ids, made.commits))
         held.steps.append(line)
-        commits = _release_or_hold(ledger, held, [], now, ids)
+        commits = _release_or_await_approval(ledger, held, [], now, ids)
     except PermissionDenied:
         raise  # another user may have the rights
     except SwarmError as error:  # otherwise `status` would advise the same approval again
@@ -126,7 +126,7 @@ def hold_for_approval(
     record_base(snapshot, record.stack, request)
 
 
-def _release_or_hold(ledger: Ledger, record: Release, risks: list[str], now: float, ids: IdSource) -> Commits:
+def _release_or_await_approval(ledger: Ledger, record: Release, risks: list[str], now: float, ids: IdSource) -> Commits:
     """Marks the rehearsal's record as passed, or makes it wait for approval.
 
     Returns the transactions that begin its release, if one follows."""

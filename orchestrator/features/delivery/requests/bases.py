@@ -21,7 +21,7 @@ from orchestrator.stacks.states import has_outcome
 
 def record_base(snapshot: Snapshot, name: str, request: StackRequest) -> None:
     request.ClearField("base")
-    request.base.update(_checksums(capture_stack(snapshot, name).services))
+    request.base.update(_spec_checksums(capture_stack(snapshot, name).services))
 
 
 def services_changed_since(snapshot: Snapshot, request: StackRequest, stack: Stack, *, prune: bool) -> list[str]:
@@ -32,19 +32,19 @@ def services_changed_since(snapshot: Snapshot, request: StackRequest, stack: Sta
     if not request.base:
         return []
     running = capture_stack(snapshot, stack.name).services
-    current, released = _checksums(running), dict(request.base)
+    current, released = _spec_checksums(running), dict(request.base)
     for release in snapshot.releases.of_stack(stack.name):
         # What had ended before the request is in its base. If a service has that spec again, a user has returned to it.
         is_recent = not has_outcome(release) or seconds_of(release.meta.updated_at) >= seconds_of(request.created_at)
         if is_recent and (release.source == RELEASE_SOURCE_AUTOMATIC_ROLLBACK or 0 < release.request < request.number):
-            released |= _checksums(
+            released |= _spec_checksums(
                 spec for spec in release.contents.services if spec.name in services_named_by(release)
             )
     wanted = by_name(stack, "service")
     for spec in running:
         if spec.name in wanted and spec.name in stack.uncounted:
             spec.mode.CopyFrom(wanted[spec.name].mode)  # the release keeps a count that its files do not state
-    unscaled = _checksums(running)
+    unscaled = _spec_checksums(running)
 
     def has_changed(name: str) -> bool:
         return {current.get(name), unscaled.get(name)}.isdisjoint((request.base.get(name), released.get(name)))
@@ -52,7 +52,7 @@ def services_changed_since(snapshot: Snapshot, request: StackRequest, stack: Sta
     return list(filter(has_changed, sorted({*wanted, *(current if prune else ())})))
 
 
-def _checksums(specs: Iterable[ServiceSpec]) -> dict[str, int]:
+def _spec_checksums(specs: Iterable[ServiceSpec]) -> dict[str, int]:
     found = {}
     for spec in map(deepcopy, specs):
         spec.task.force_update, spec.maintenance = 0, False  # no release undoes a restart or this switch

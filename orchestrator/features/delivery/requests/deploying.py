@@ -53,34 +53,36 @@ def deploy(
     `options.request`. `empty` names the volumes that are known to have no files."""
     is_attended = trigger not in UNATTENDED and not request.rehearse.only
     if is_attended and not (request.leaves_data or request.rehearse.leaves_data):
-        _check_nothing_emptied(snapshot, stack, empty, prune=bool(options.pruning))
+        _check_no_mount_loses_files(snapshot, stack, empty, prune=bool(options.pruning))
     ledger = Ledger(snapshot, stack.name)
     if request.uncounted:
         stack = replace(stack, services=deepcopy(stack.services), uncounted=request.uncounted)
         keep_replicas(stack, CurrentObjects(services=services_of(snapshot, stack.name)))
-    entry = _request_for_attempt(ledger, trigger, options, now)
-    request = with_policy(snapshot, _with_authors(request, options.author(trigger)))
+    entry = _new_or_retried_request(ledger, trigger, options, now)
+    request = with_policy(snapshot, _with_check_authors(request, options.author(trigger)))
     changes, options = store_stack_settings(snapshot, request, stack, options, now, ids=ids)
     is_request = not request.rehearse.only
     options = replace(options, request=entry.number if is_request else 0)
     if is_request and request.HasField("policy"):
         options = replace(options, policy=request.policy)
-    made = _begin(snapshot.with_changes(changes), entry, stack, options, now, request=request, ids=ids, empty=empty)
+    made = _begin_request(
+        snapshot.with_changes(changes), entry, stack, options, now, request=request, ids=ids, empty=empty
+    )
     made = made._replace(commits=merge_into_commits(changes, made.commits))
     if not is_request:
         return made
-    _supersede(ledger, entry, {spec.name for spec in stack.services}, prune=bool(options.pruning))
+    _supersede_earlier_requests(ledger, entry, {spec.name for spec in stack.services}, prune=bool(options.pruning))
     return store_request(ledger, entry, made, ids)
 
 
-def _check_nothing_emptied(snapshot: Snapshot, stack: Stack, empty: Collection[str], *, prune: bool) -> None:
+def _check_no_mount_loses_files(snapshot: Snapshot, stack: Stack, empty: Collection[str], *, prune: bool) -> None:
     if found := replacements_losing_files(
         snapshot, replacements(snapshot, mounts_left_by_deployment(snapshot, stack.services, prune=prune)), empty
     ):
         raise emptying_refusal(list(map(str, found)))
 
 
-def _with_authors(request: DeployStackRequest, author: Author) -> DeployStackRequest:
+def _with_check_authors(request: DeployStackRequest, author: Author) -> DeployStackRequest:
     """Returns a copy of the request in which each check has `author`.
 
     It sets the author even if that is empty, which marks an administrator."""
@@ -91,7 +93,7 @@ def _with_authors(request: DeployStackRequest, author: Author) -> DeployStackReq
     return request
 
 
-def _begin(
+def _begin_request(
     snapshot: Snapshot,
     entry: StackRequest,
     stack: Stack,
@@ -124,7 +126,7 @@ def _begin(
             ReleaseHistory(snapshot, name, ids),
             candidates.new_rehearsal_record(snapshot, name, options, ids),
         )
-        history.adopt(now)
+        history.record_manual_changes(now)
         history.set_contents(held, stack)
         hold_for_approval(snapshot, entry, held, risks, uses)
         return Submitted(history.commits(candidates.add_rehearsal_record(snapshot, held)), held)
@@ -160,11 +162,11 @@ def record_refused_deployment(
     return [*chain(*ledger.commits(ids))] if snapshot.releases.named(name) else []
 
 
-def _request_for_attempt(
+def _new_or_retried_request(
     ledger: Ledger, trigger: StackRequest.Trigger.ValueType, options: ReleaseOptions, now: float
 ) -> StackRequest:
     if trigger == StackRequest.TRIGGER_PUSH:
-        return ledger.push
+        return ledger.newest_push
     if not (failed := ledger.get(options.request)).HasField("retry_at"):
         return ledger.add(trigger, options, now)
     move(failed, StackRequest.CAUSE_ATTEMPT_BEGAN)
@@ -172,13 +174,13 @@ def _request_for_attempt(
     return failed
 
 
-def _supersede(ledger: Ledger, request: StackRequest, names: set[str], *, prune: bool) -> None:
+def _supersede_earlier_requests(ledger: Ledger, request: StackRequest, names: set[str], *, prune: bool) -> None:
     """Ends the earlier requests for the same services. A request that prunes overlaps with every other request."""
 
     def overlaps(earlier: Release) -> bool:
         return prune or bool(earlier.pruning) or any(spec.name in names for spec in earlier.contents.services)
 
-    ledger.supersede(overlaps, ledger.began(request))
-    is_ahead = request.trigger not in UNATTENDED and is_unsubmitted(ledger.push)
+    ledger.supersede(overlaps, ledger.reason_for_superseding(request))
+    is_ahead = request.trigger not in UNATTENDED and is_unsubmitted(ledger.newest_push)
     if is_ahead and (prune or may_release(ledger.snapshot, ledger.source, names)):
-        move(ledger.push, StackRequest.CAUSE_OVERTAKEN, "a user has deployed the stack since")
+        move(ledger.newest_push, StackRequest.CAUSE_OVERTAKEN, "a user has deployed the stack since")

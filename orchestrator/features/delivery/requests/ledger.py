@@ -37,7 +37,7 @@ class Ledger:
         self._refresh_requests(snapshot)
 
     @property
-    def push(self) -> StackRequest:
+    def newest_push(self) -> StackRequest:
         """The request of the source's newest commit. Empty if there is none."""
         return self.get(next((each.request for each in self.source.status.deployments), 0))
 
@@ -55,15 +55,15 @@ class Ledger:
         self.requests.append(made)
         return made
 
-    def began(self, request: StackRequest) -> str:
+    def reason_for_superseding(self, request: StackRequest) -> str:
         """Returns the reason to give to the requests that `request` supersedes."""
         return f"request {request.number} began"
 
-    def supersede(self, is_overtaken: Callable[[Release], bool], reason: str) -> None:
-        """Ends each rehearsal that may still become a release and for which `is_overtaken` is true.
+    def supersede(self, is_superseded: Callable[[Release], bool], reason: str) -> None:
+        """Ends each rehearsal that may still become a release and for which `is_superseded` is true.
 
         `commits` then ends its request too."""
-        for rehearsal in map(copy_of, filter(is_overtaken, open_rehearsals(self.snapshot, self.name))):
+        for rehearsal in map(copy_of, filter(is_superseded, open_rehearsals(self.snapshot, self.name))):
             candidates.fail(rehearsal, Conflict(reason))
             self._ended.append(Update(rehearsal))
 
@@ -76,7 +76,11 @@ class Ledger:
         stack, source = copy_of(stack_named(after, self.name)), copy_of(self.source)
         del stack.requests[:]
         for each in self.requests:
-            if each.stage in OPEN_STAGES or each is self.push or self.requests[-1].number - each.number < KEPT_REQUESTS:
+            if (
+                each.stage in OPEN_STAGES
+                or each is self.newest_push
+                or self.requests[-1].number - each.number < KEPT_REQUESTS
+            ):
                 stack.requests.append(each)
         changes = [*last, *self._ended, *stack_changes(after, self.name, stack, ids)]
         if source.id:
@@ -88,7 +92,7 @@ class Ledger:
             # Once a later request exists, a failed rehearsal is not judged again.
             if request.stage != StackRequest.STAGE_FAILED or request.release or request is self.requests[-1]:
                 update_from_outcome(snapshot, self.name, request)
-            if request.trigger == StackRequest.TRIGGER_PUSH and request is not self.push:
+            if request.trigger == StackRequest.TRIGGER_PUSH and request is not self.newest_push:
                 request.ClearField("retry_at")
                 if is_unsubmitted(request):
                     move(request, StackRequest.CAUSE_OVERTAKEN, "its commit is no longer the newest")

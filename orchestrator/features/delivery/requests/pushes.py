@@ -72,7 +72,7 @@ def _update_from_request(snapshot: Snapshot, source: Source, deployment: Deploym
     elif request.HasField("retry_at"):
         deployment.retry_at.CopyFrom(request.retry_at)
     elif request.stage == Request.STAGE_ROLLED_BACK:
-        _record_rolled_back(source, deployment)
+        _remember_rolled_back_inputs(source, deployment)
 
 
 def _rehearsal_log(rehearsal: stacks.Release, log: str) -> str:
@@ -118,10 +118,10 @@ def record_rollback(source: Source, restored: int) -> None:
     for each in source.status.deployments:
         if each.release > restored and each.inputs not in kept and each.state != Deployment.ROLLED_BACK:
             each.state, each.error = Deployment.ROLLED_BACK, f"a user returned to release {restored}"
-            _record_rolled_back(source, each)
+            _remember_rolled_back_inputs(source, each)
 
 
-def _record_rolled_back(source: Source, deployment: Deployment) -> None:
+def _remember_rolled_back_inputs(source: Source, deployment: Deployment) -> None:
     if deployment.inputs not in source.status.rolled_back:
         source.status.rolled_back.append(deployment.inputs)
         del source.status.rolled_back[:-KEPT_ROLLED_BACK]

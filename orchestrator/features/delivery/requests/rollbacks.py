@@ -68,18 +68,22 @@ def roll_back(
     if stack_named(snapshot, name).removing:
         raise FailedPrecondition(f'stack "{name}" is being removed; deploy it again when it is gone')
     ledger, history = Ledger(snapshot, name), ReleaseHistory(snapshot, name, ids)
-    target, undoes_last, is_declined = _choose_target(ledger, history, number, options.user, now, if_failed=if_failed)
+    target, undoes_last, is_declined = _choose_rollback_target(
+        ledger, history, number, options.user, now, if_failed=if_failed
+    )
     if undoes_last:
         options = options_for_undoing(history.last, options)
 
     request = ledger.add(StackRequest.TRIGGER_ROLLBACK, options, now)
     options = replace(options, request=request.number)
     # Other requests continue. They later wait for approval, because the rollback has changed their services.
-    ledger.supersede(lambda each: is_declined and each.actor.user == options.user, ledger.began(request))
+    ledger.supersede(
+        lambda each: is_declined and each.actor.user == options.user, ledger.reason_for_superseding(request)
+    )
     if target is None:
         made = unchanged_result(snapshot, name)
     else:
-        options = _check_one_way(history, target, options, is_allowed=crosses_one_way or dry_run)
+        options = _check_one_way_releases(history, target, options, is_allowed=crosses_one_way or dry_run)
         made = beginning.roll_back(history, target, options, now, dry_run=dry_run, empty=empty)
     if ledger.source.id and target:
         record_rollback(ledger.source, target.number)
@@ -93,7 +97,7 @@ class _TargetChoice(NamedTuple):
     is_declined: bool = False  # there is no target because `_should_change_nothing`
 
 
-def _choose_target(
+def _choose_rollback_target(
     ledger: Ledger, history: ReleaseHistory, number: int, user: str, now: float, *, if_failed: bool
 ) -> _TargetChoice:
     """Chooses the release to return to. `number` is 0 if the user has named none. Raises SwarmError.
@@ -102,24 +106,24 @@ def _choose_target(
     if the user has named no release, and the last one has failed or a `service rollback` is running."""
     joined = None if number else _target_of_service_rollback(history)
     if number or not (joined or (history.releases and has_failed(history.last))):
-        history.adopt(now)
+        history.record_manual_changes(now)
     if not history.releases:
         raise NotFound(f"nothing found in stack: {history.name}")
     if number:
         return _TargetChoice(_require_served_release(history, number))
-    undoes_last = if_failed or _is_users_unserved_release(ledger, history, user)
+    undoes_last = if_failed or _is_last_release_own_and_unsuccessful(ledger, history, user)
     if _should_change_nothing(ledger, history, user, now, if_failed=if_failed):
         return _TargetChoice(None, undoes_last, is_declined=True)
-    return _TargetChoice(joined or _default_target(history, now, undoes_last=undoes_last), undoes_last)
+    return _TargetChoice(joined or _default_rollback_target(history, now, undoes_last=undoes_last), undoes_last)
 
 
-def _check_one_way(
+def _check_one_way_releases(
     history: ReleaseHistory, target: Release, options: ReleaseOptions, *, is_allowed: bool
 ) -> ReleaseOptions:
     """Raises FailedPrecondition if the rollback to `target` would undo a one-way release, unless that `is_allowed`.
 
     Returns `options`, with a warning if the rollback does undo one."""
-    if (one_way := history.one_way_since(target)) is None:
+    if (one_way := history.find_one_way_release_since(target)) is None:
         return options
     risk = f"release {one_way.number} was approved as one-way: earlier ones failed on its data in the rehearsal"
     if not is_allowed:
@@ -139,7 +143,7 @@ def _is_last_deployer(ledger: Ledger, history: ReleaseHistory, user: str) -> boo
     return (own.trigger, own.release) == (StackRequest.TRIGGER_DEPLOY, last.number) and not last.restores
 
 
-def _is_users_unserved_release(ledger: Ledger, history: ReleaseHistory, user: str) -> bool:
+def _is_last_release_own_and_unsuccessful(ledger: Ledger, history: ReleaseHistory, user: str) -> bool:
     """Whether the last release is the user's last deployment, and has failed or has no outcome yet."""
     last = history.last
     is_unserved = not has_outcome(last) or (last.state == stacks.RELEASE_STATE_FAILED and not has_ever_served(last))
@@ -155,8 +159,8 @@ def _should_change_nothing(ledger: Ledger, history: ReleaseHistory, user: str, n
     if last.state == stacks.RELEASE_STATE_SUPERSEDED and _is_last_deployer(ledger, history, user):
         return True  # what runs is the change of another command
     if not if_failed:
-        return _follows_own_failure(ledger, history, user, now)
-    if _is_users_unserved_release(ledger, history, user):
+        return _follows_own_failed_deployment(ledger, history, user, now)
+    if _is_last_release_own_and_unsuccessful(ledger, history, user):
         return False
     is_failure = last.source == stacks.RELEASE_SOURCE_DEPLOY and last.state == stacks.RELEASE_STATE_FAILED
     return not is_failure or all(
@@ -164,7 +168,7 @@ def _should_change_nothing(ledger: Ledger, history: ReleaseHistory, user: str, n
     )
 
 
-def _follows_own_failure(ledger: Ledger, history: ReleaseHistory, user: str, now: float) -> bool:
+def _follows_own_failed_deployment(ledger: Ledger, history: ReleaseHistory, user: str, now: float) -> bool:
     """Whether this rollback is the second half of `deploy || rollback`, and the failed deployment left nothing to undo.
 
     This rollback then becomes the user's last request, so a second rollback does take effect."""
@@ -201,56 +205,56 @@ def _target_of_service_rollback(history: ReleaseHistory) -> Release | None:
 
     The stack's rollback takes the same target. Otherwise it would treat the `service rollback` as a manual change, and
     undo it."""
-    if history.unfinished or not history.served or history.served[-1] is not history.last:
+    if history.unfinished or not history.successful_releases or history.successful_releases[-1] is not history.last:
         return None
     services, last = services_of(history.snapshot, history.name), history.last
     going_back = (each for each in services if each.update_status.state == UPDATE_STATE_ROLLBACK_STARTED)
     if all(map(is_automatic_rollback, going_back)):
         return None
-    earlier = (each for each in reversed(history.served) if each.number < (last.restores or last.number))
+    earlier = (each for each in reversed(history.successful_releases) if each.number < (last.restores or last.number))
     return next((each for each in (last, *earlier) if not _was_rolled_back(history, each)), last)
 
 
-def _unreached_target(history: ReleaseHistory, rollback: Release) -> Release | None:
+def _target_of_partial_rollback(history: ReleaseHistory, rollback: Release) -> Release | None:
     """Returns the target of `rollback` if a service that it left on a newer version still differs from that target.
 
     Otherwise None."""
-    target = next((each for each in history.served if each.number == rollback.restores), None)
+    target = next((each for each in history.successful_releases if each.number == rollback.restores), None)
     if target is None or not rollback.kept:
         return None
-    wanted = by_name(history.as_served(target), "service")
+    wanted = by_name(history.known_good_stack_of(target), "service")
     for spec in capture_stack(history.snapshot, history.name).services:
         if spec.name in rollback.kept and changed_in_tasks(spec, wanted.get(spec.name, ServiceSpec())):
             return target
     return None
 
 
-def _default_target(history: ReleaseHistory, now: float, *, undoes_last: bool) -> Release | None:
+def _default_rollback_target(history: ReleaseHistory, now: float, *, undoes_last: bool) -> Release | None:
     """Chooses the target of a rollback that names no release. Returns None if the stack is rolling back already.
 
     Releases that a user has rolled back are skipped, except with `undoes_last`. Then the rollback only undoes a failed
     deployment, and returns to the last successful release before it."""
-    current, served = history.last, [each for each in history.served if each is not history.last]
+    current, served = history.last, [each for each in history.successful_releases if each is not history.last]
     if current.restores and not has_outcome(current):
         kept = (each for each in services_of(history.snapshot, history.name) if each.spec.name in current.kept)
         # It may never finish while a service that it has kept is broken.
         return (
-            _unreached_target(history, current)
+            _target_of_partial_rollback(history, current)
             if any(is_broken(history.snapshot, each, now) for each in kept)
             else None
         )
     running = capture_stack(history.snapshot, history.name).services
-    if has_served(current) and not history.unfinished and not _has_tasks_of(current, running):
+    if has_served(current) and not history.unfinished and not _has_same_task_specs(current, running):
         return current  # a manual update has not served, so no release has adopted it
     if has_ever_served(current):
         # Scaling or restarting a release does not make it another one.
         while (
             served
             and current.source == stacks.RELEASE_SOURCE_ADOPTED
-            and _has_tasks_of(current, served[-1].contents.services)
+            and _has_same_task_specs(current, served[-1].contents.services)
         ):
             current = served.pop()
-        if target := _unreached_target(history, current):
+        if target := _target_of_partial_rollback(history, current):
             return target
         served = [each for each in served if each.number < (current.restores or current.number)]
     served = [each for each in served if each.contents.services]
@@ -280,7 +284,7 @@ def _was_rolled_back(history: ReleaseHistory, release: Release) -> bool:
     )
 
 
-def _has_tasks_of(release: Release, specs: Iterable[ServiceSpec]) -> bool:
+def _has_same_task_specs(release: Release, specs: Iterable[ServiceSpec]) -> bool:
     own, others = ([deepcopy(spec.task) for spec in each] for each in (release.contents.services, specs))
     for task in (*own, *others):
         task.force_update = 0

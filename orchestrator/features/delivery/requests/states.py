@@ -40,28 +40,32 @@ _OUTCOMES = {  # of releases and rehearsals; their other outcomes are failures
 }
 
 
-class Rule(NamedTuple):
+class StageRule(NamedTuple):
     stage: Stage
     after: Collection[Stage] = OPEN_STAGES  # in other stages, the cause changes nothing
     attempts: int = 0  # an unattended request is retried until it has had so many
 
 
 RULES = {
-    Request.CAUSE_ATTEMPT_BEGAN: Rule(Request.STAGE_QUEUED, (Request.STAGE_UNSPECIFIED, *_OPEN_OR_FAILED)),
-    Request.CAUSE_BUILD_BEGAN: Rule(Request.STAGE_BUILDING, [Request.STAGE_QUEUED]),
-    Request.CAUSE_REHEARSAL_BEGAN: Rule(Request.STAGE_REHEARSING),
-    Request.CAUSE_NEEDS_APPROVAL: Rule(Request.STAGE_WAITING),
-    Request.CAUSE_RELEASE_BEGAN: Rule(Request.STAGE_RELEASING),
-    Request.CAUSE_NO_CHANGE: Rule(Request.STAGE_UNCHANGED, UNSUBMITTED),
-    Request.CAUSE_CONVERGED: Rule(Request.STAGE_SERVED, _OPEN_OR_FAILED),  # crashing tasks may recover
-    Request.CAUSE_REFUSED: Rule(Request.STAGE_FAILED, UNSUBMITTED),
-    Request.CAUSE_BUILD_FAILED: Rule(Request.STAGE_FAILED, UNSUBMITTED, attempts=9),  # CI may still push its image
-    Request.CAUSE_INTERRUPTED: Rule(Request.STAGE_QUEUED, UNSUBMITTED, attempts=3),  # it may be what stops the leader
-    Request.CAUSE_REHEARSAL_FAILED: Rule(Request.STAGE_FAILED),
-    Request.CAUSE_NO_VERDICT: Rule(Request.STAGE_FAILED, _OPEN_OR_FAILED, attempts=3),  # each one clones production
-    Request.CAUSE_RELEASE_FAILED: Rule(Request.STAGE_FAILED, (*OPEN_STAGES, Request.STAGE_SERVED)),
-    Request.CAUSE_UNDONE: Rule(Request.STAGE_ROLLED_BACK),
-    Request.CAUSE_OVERTAKEN: Rule(Request.STAGE_SUPERSEDED, _OPEN_OR_FAILED),
+    Request.CAUSE_ATTEMPT_BEGAN: StageRule(Request.STAGE_QUEUED, (Request.STAGE_UNSPECIFIED, *_OPEN_OR_FAILED)),
+    Request.CAUSE_BUILD_BEGAN: StageRule(Request.STAGE_BUILDING, [Request.STAGE_QUEUED]),
+    Request.CAUSE_REHEARSAL_BEGAN: StageRule(Request.STAGE_REHEARSING),
+    Request.CAUSE_NEEDS_APPROVAL: StageRule(Request.STAGE_WAITING),
+    Request.CAUSE_RELEASE_BEGAN: StageRule(Request.STAGE_RELEASING),
+    Request.CAUSE_NO_CHANGE: StageRule(Request.STAGE_UNCHANGED, UNSUBMITTED),
+    Request.CAUSE_CONVERGED: StageRule(Request.STAGE_SERVED, _OPEN_OR_FAILED),  # crashing tasks may recover
+    Request.CAUSE_REFUSED: StageRule(Request.STAGE_FAILED, UNSUBMITTED),
+    Request.CAUSE_BUILD_FAILED: StageRule(Request.STAGE_FAILED, UNSUBMITTED, attempts=9),  # CI may still push its image
+    Request.CAUSE_INTERRUPTED: StageRule(
+        Request.STAGE_QUEUED, UNSUBMITTED, attempts=3
+    ),  # it may be what stops the leader
+    Request.CAUSE_REHEARSAL_FAILED: StageRule(Request.STAGE_FAILED),
+    Request.CAUSE_NO_VERDICT: StageRule(
+        Request.STAGE_FAILED, _OPEN_OR_FAILED, attempts=3
+    ),  # each one clones production
+    Request.CAUSE_RELEASE_FAILED: StageRule(Request.STAGE_FAILED, (*OPEN_STAGES, Request.STAGE_SERVED)),
+    Request.CAUSE_UNDONE: StageRule(Request.STAGE_ROLLED_BACK),
+    Request.CAUSE_OVERTAKEN: StageRule(Request.STAGE_SUPERSEDED, _OPEN_OR_FAILED),
 }
 
 
@@ -103,7 +107,7 @@ def update_from_outcome(snapshot: Snapshot, name: str, request: Request) -> None
     if (rehearsal := snapshot.releases.get(request.rehearsal_id)) and has_served(rehearsal):
         request.release = rehearsal.rehearsal.released_as
     if record := release_or_rehearsal_of(snapshot, name, request):
-        move(request, _cause_in(snapshot, record), record.error, seconds_of(record.meta.updated_at))
+        move(request, _cause_from_record(snapshot, record), record.error, seconds_of(record.meta.updated_at))
     elif request.stage in OPEN_STAGES and request.stage not in UNSUBMITTED:
         move(request, Request.CAUSE_OVERTAKEN, "the stack's history no longer has it")
 
@@ -120,7 +124,7 @@ def with_shared_outcome(snapshot: Snapshot, name: str, request: Request) -> Requ
     return found
 
 
-def _cause_in(snapshot: Snapshot, record: Release) -> Cause:
+def _cause_from_record(snapshot: Snapshot, record: Release) -> Cause:
     if not has_outcome(record):
         return Request.CAUSE_REHEARSAL_BEGAN if record.HasField("rehearsal") else Request.CAUSE_RELEASE_BEGAN
     if record.state in _OUTCOMES or not record.HasField("rehearsal"):

@@ -21,31 +21,31 @@ class Workspaces:
     def __init__(self, store: Store, directory: Path) -> None:
         self._store, self._directory = store, directory
         self._idle: dict[str, SourceWorkspace] = {}  # by the id of the source
-        self._lent: list[SourceWorkspace] = []
+        self._borrowed: list[SourceWorkspace] = []
         self._queued: list[SourceWorkspace] = []  # the oldest first
         self._is_leading = False
 
     @contextmanager
-    def lent(self, source_id: str) -> Iterator[SourceWorkspace]:
+    def borrow_workspace(self, source_id: str) -> Iterator[SourceWorkspace]:
         """Yields the source's workspace, or a new one, for the caller's exclusive use during the block."""
         workspace = self._idle.pop(source_id, None) or SourceWorkspace(self._directory)
-        self._lent.append(workspace)
+        self._borrowed.append(workspace)
         try:
             yield workspace
         finally:
-            self._lent.remove(workspace)
-            self._remove(source_id)
+            self._borrowed.remove(workspace)
+            self._close_idle_workspace(source_id)
             self._idle[source_id] = workspace
-            self._trim()
+            self._enforce_disk_budget()
 
     @contextmanager
-    def queued(self, workspace: SourceWorkspace) -> Iterator[None]:
+    def waiting_for_deployment(self, workspace: SourceWorkspace) -> Iterator[None]:
         """Marks a workspace as waiting for its deployment during the block, so that its space may be freed.
 
         No process may use the workspace in the block. It is empty afterwards if the budget had no room for it."""
         self._queued.append(workspace)
         try:
-            self._trim()
+            self._enforce_disk_budget()
             yield
         finally:
             self._queued.remove(workspace)
@@ -58,20 +58,20 @@ class Workspaces:
         try:
             with self._store.changes(kinds.SOURCE) as watch:
                 async for _ in watch:
-                    self._trim()
+                    self._enforce_disk_budget()
         finally:
             self._is_leading = False
-            self._trim()
+            self._enforce_disk_budget()
 
-    def _trim(self) -> None:
+    def _enforce_disk_budget(self) -> None:
         """Frees the queued and idle workspaces that exceed the disk budget.
 
         Of the idle workspaces, those with the newest commits stay. A queued or idle workspace on a tmpfs is always
         freed."""
         sources = self._store.snapshot().table(kinds.SOURCE)
-        sizes = {each: each.bytes_on_disk for each in (*self._lent, *self._idle.values())}
+        sizes = {each: each.bytes_on_disk for each in (*self._borrowed, *self._idle.values())}
         room = min(MAX_BYTES, (shutil.disk_usage(self._directory).free + sum(sizes.values())) * MAX_SHARE)
-        room -= sum(sizes[each] for each in self._lent if each not in self._queued)
+        room -= sum(sizes[each] for each in self._borrowed if each not in self._queued)
         for workspace in self._queued:
             if 0 < sizes[workspace] <= room:
                 room -= sizes[workspace]
@@ -82,8 +82,8 @@ class Workspaces:
             if sources.get(source_id) is not None and places and 0 < sizes[workspace] <= room:
                 room, places = room - sizes[workspace], places - 1
             else:
-                self._remove(source_id)
+                self._close_idle_workspace(source_id)
 
-    def _remove(self, source_id: str) -> None:
+    def _close_idle_workspace(self, source_id: str) -> None:
         if source_id in self._idle:
             self._idle.pop(source_id).close()

@@ -48,7 +48,7 @@ def launch_settings(container: Mapping[str, Any], host: str, ports: Iterable[int
     """The settings with which `confined.launching` runs a sandbox.
 
     `container` is from `oci_spec`. It can connect to these ports of `host`."""
-    address = _address_inside(host)
+    address = _address_in_sandbox(host)
     return {
         "container": container,
         "runtimes": RUNTIMES,
@@ -97,7 +97,7 @@ def oci_spec(
         "linux": {
             "namespaces": [{"type": kind} for kind in ("mount", "pid", "ipc", "uts")],
             "cgroupsPath": f"/swarm-sandbox-{id_}",
-            "resources": _resources(),
+            "resources": _memory_limits(),
             "seccomp": calls | {"syscalls": _allow_syscall("umount2", calls["syscalls"])},
         },
     }
@@ -108,7 +108,7 @@ def _allow_syscall(call: str, rules: Iterable[dict[str, Any]]) -> list[dict[str,
     return [*others, {"names": [call], "action": "SCMP_ACT_ALLOW"}]
 
 
-def _resources() -> dict[str, Any]:
+def _memory_limits() -> dict[str, Any]:
     """The memory limits of the sandbox, as far as this kernel can set them.
 
     A runtime fails on a limit that the kernel cannot set. Without them, the limits of each process and of the files remain."""
@@ -120,7 +120,7 @@ def _resources() -> dict[str, Any]:
     return {"memory": dict.fromkeys(known, limits.MAX_MEMORY_BYTES)} if known else {}
 
 
-def _address_inside(host: str) -> str:
+def _address_in_sandbox(host: str) -> str:
     try:
         return str(IPv4Address(host))
     except ValueError:

@@ -56,7 +56,7 @@ def record_poll(ledger: Ledger, polled: Polled, new_id: str, now: float) -> None
     """Records the result of a poll in the source.
 
     Adds a deployment with the id `new_id` if the files have changed or a deployment is due."""
-    source, status, request = ledger.source, ledger.source.status, ledger.push
+    source, status, request = ledger.source, ledger.source.status, ledger.newest_push
     status.error, status.generation = polled.error[:MAX_ERROR], source.spec.generation
     status.known_hosts = polled.known_hosts or status.known_hosts
     status.head = polled.commit or status.head
@@ -97,7 +97,7 @@ def record_exit(ledger: Ledger, code: int, error: str, now: float) -> None:
     """Records that the process of the newest deployment has exited.
 
     Changes nothing if the process has already submitted the stack to the managers."""
-    request = ledger.push
+    request = ledger.newest_push
     if request.stage == StackRequest.STAGE_BUILDING:
         if not code:
             request.release = max((each.number for each in ledger.snapshot.releases.named(ledger.name)), default=0)

@@ -76,7 +76,9 @@ class SourceFollower:
             if source.spec.url:
                 polls = not (source.spec.paused or is_on_standby(snapshot.cluster))
                 keep = partial(self._run_source, source.id, source.spec.name, polls=polls)
-                yield ObjectJob(f"source {source.spec.name}", keep, (source.id, _settings(source), polls))
+                yield ObjectJob(
+                    f"source {source.spec.name}", keep, (source.id, _spec_without_generations(source), polls)
+                )
 
     async def _run_source(self, source_id: str, name: str, *, polls: bool) -> None:
         """Follows one source, and returns if its settings change so that the job must begin again.
@@ -85,21 +87,20 @@ class SourceFollower:
         with self.store.changes(kinds.SOURCE, kinds.RELEASE, kinds.STACK) as watch:
             source = await self._refresh_source(source_id)
             async with first_failure() as group:
-                following = group.create_task(self._follow(source_id)) if polls else None
+                following = group.create_task(self._keep_polling(source_id)) if polls else None
                 async for events in watch:
                     if not _concerns_stack(events, name):
                         continue
                     before, source = source, await self._refresh_source(source_id)
                     if not (following and before and source) or before.spec == source.spec:
                         continue
-                    if _settings(before) != _settings(source) or not await self._reuse_running_deployment(
-                        before, source
-                    ):
+                    is_only_sync = _spec_without_generations(before) == _spec_without_generations(source)
+                    if not (is_only_sync and await self._reuse_running_deployment(before, source)):
                         await cancel_and_wait(following)
                         return  # the job begins again
 
     async def _refresh_source(self, source_id: str) -> Source | None:
-        return await self._edit(source_id, lambda _: None)
+        return await self._edit_ledger(source_id, lambda _: None)
 
     async def _reuse_running_deployment(self, before: Source, source: Source) -> bool:
         """Answers a sync with the running build or rehearsal, if the repository has no newer commit.
@@ -120,10 +121,10 @@ class SourceFollower:
                     each.generation = status.generation = source.spec.generation
                     status.ClearField("error")  # of an earlier poll
 
-        joined = await self._edit(source.id, join)
+        joined = await self._edit_ledger(source.id, join)
         return joined is not None and joined.status.generation == source.spec.generation
 
-    async def _edit(self, source_id: str, edit: Callable[[Ledger], None]) -> Source | None:
+    async def _edit_ledger(self, source_id: str, edit: Callable[[Ledger], None]) -> Source | None:
         """Applies `edit` to the ledger of the source's stack and commits it, with retries after conflicts.
 
         Returns the edited source, or None if it was removed."""
@@ -138,7 +139,7 @@ class SourceFollower:
                 return ledger.source
         raise Conflict(f"source {source_id} keeps changing")
 
-    async def _follow(self, source_id: str) -> None:
+    async def _keep_polling(self, source_id: str) -> None:
         trigger = self._triggers[source_id] = asyncio.Event()
         try:
             while source := self.store.snapshot().table(kinds.SOURCE).get(source_id):
@@ -146,16 +147,16 @@ class SourceFollower:
                 earliest, deployment_id = self.clock.monotonic() + MIN_PAUSE, self.ids()
                 self._running.add(deployment_id)
                 try:
-                    with self.workspaces.lent(source_id) as workspace:
+                    with self.workspaces.borrow_workspace(source_id) as workspace:
                         await self._poll_and_deploy(source, deployment_id, workspace)
                 finally:
                     self._running.discard(deployment_id)
-                await self._until_next_poll(source_id, trigger)
+                await self._wait_for_next_poll(source_id, trigger)
                 await asyncio.sleep(earliest - self.clock.monotonic())
         finally:
             del self._triggers[source_id]
 
-    async def _until_next_poll(self, source_id: str, trigger: asyncio.Event) -> None:
+    async def _wait_for_next_poll(self, source_id: str, trigger: asyncio.Event) -> None:
         """Waits until the next poll is due or triggered.
 
         It looks again now and then, because a rehearsal or a lost node may call for a retry meanwhile."""
@@ -175,20 +176,22 @@ class SourceFollower:
     async def _poll_and_deploy(self, source: Source, deployment_id: str, workspace: SourceWorkspace) -> None:
         known_commit = "" if deployments.is_due(source, self.clock.wall()) else source.status.head
         polled = await self._poll(source, known_commit, workspace)
-        noted = await self._edit(source.id, partial(self._note_poll, source.spec, polled, deployment_id))
-        if noted is None or not _is_newest(noted, deployment_id, SourceDeployment.QUEUED):
+        noted = await self._edit_ledger(
+            source.id, partial(self._record_poll_if_current, source.spec, polled, deployment_id)
+        )
+        if noted is None or not _is_newest_deployment(noted, deployment_id, SourceDeployment.QUEUED):
             return
 
         def start(ledger: Ledger) -> None:
-            move(ledger.push, StackRequest.CAUSE_BUILD_BEGAN, ledger.push.detail)
+            move(ledger.newest_push, StackRequest.CAUSE_BUILD_BEGAN, ledger.newest_push.detail)
 
         workspace.has_checkout = bool(polled.tree)
         async with AsyncExitStack() as turn:
             for lock in (self._deployment_of[source.team_id], self._deployments):
-                with self.workspaces.queued(workspace) if lock.locked() else nullcontext():
+                with self.workspaces.waiting_for_deployment(workspace) if lock.locked() else nullcontext():
                     await turn.enter_async_context(lock)
-            started = await self._edit(source.id, start)
-            if not started or not _is_newest(started, deployment_id, SourceDeployment.BUILDING):
+            started = await self._edit_ledger(source.id, start)
+            if not started or not _is_newest_deployment(started, deployment_id, SourceDeployment.BUILDING):
                 return
             if workspace.has_checkout or await self._fetch_again(started, polled, workspace):
                 await self._deploy(source, deployment_id, workspace)
@@ -202,10 +205,12 @@ class SourceFollower:
         if again.tree == first.tree:
             return True
         code, error = Unavailable.exit_code, again.error or again.refusal or f"commit {again.commit[:7]} was pushed"
-        await self._edit(source.id, partial(deployments.record_exit, code=code, error=error, now=self.clock.wall()))
+        await self._edit_ledger(
+            source.id, partial(deployments.record_exit, code=code, error=error, now=self.clock.wall())
+        )
         return False
 
-    def _note_poll(self, spec: SourceSpec, polled: Polled, new_id: str, ledger: Ledger) -> None:
+    def _record_poll_if_current(self, spec: SourceSpec, polled: Polled, new_id: str, ledger: Ledger) -> None:
         if ledger.source.spec == spec:  # otherwise this task is about to be cancelled
             deployments.record_poll(ledger, polled, new_id, self.clock.wall())
 
@@ -214,10 +219,12 @@ class SourceFollower:
             def note_log(ledger: Ledger) -> None:
                 ledger.source.status.log, ledger.source.status.log_skipped = text, skipped
 
-            await self._edit(source.id, note_log)
+            await self._edit_ledger(source.id, note_log)
 
         code, error = await self.workers.deploy(source, deployment_id, workspace, on_log)
-        await self._edit(source.id, partial(deployments.record_exit, code=code, error=error, now=self.clock.wall()))
+        await self._edit_ledger(
+            source.id, partial(deployments.record_exit, code=code, error=error, now=self.clock.wall())
+        )
 
 
 def _concerns_stack(events: Events, stack: str) -> bool:
@@ -226,13 +233,13 @@ def _concerns_stack(events: Events, stack: str) -> bool:
     return events.changes is None or stack in names
 
 
-def _settings(source: Source) -> SourceSpec:
+def _spec_without_generations(source: Source) -> SourceSpec:
     """Returns a copy of the source's spec without the generation counters, which each sync increments."""
     spec = copy_of(source).spec
     spec.generation = spec.images.generation = 0
     return spec
 
 
-def _is_newest(source: Source, deployment_id: str, state: SourceDeployment.State.ValueType) -> bool:
+def _is_newest_deployment(source: Source, deployment_id: str, state: SourceDeployment.State.ValueType) -> bool:
     deployments = source.status.deployments
     return bool(deployments) and (deployments[0].id, deployments[0].state) == (deployment_id, state)

@@ -48,12 +48,14 @@ async def poll(snapshot: Snapshot, source: Source, known_commit: str, workspace:
         if polled.error or polled.commit == known_commit:
             return polled
     try:
-        return await _poll(snapshot, source, known_commit, workspace)
+        return await _poll_in_sandbox(snapshot, source, known_commit, workspace)
     except SwarmError as error:
         return Polled(error=str(error))
 
 
-async def _poll(snapshot: Snapshot, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
+async def _poll_in_sandbox(
+    snapshot: Snapshot, source: Source, known_commit: str, workspace: SourceWorkspace | None
+) -> Polled:
     """Polls the repository from a sandbox. Raises SwarmError."""
     spec, server = source.spec, server_of(source.spec.url)
     job = {name: getattr(spec, name) for name in ("url", "branch", "path", "username", "password", "ssh_key", "ca_pem")}
@@ -65,7 +67,7 @@ async def _poll(snapshot: Snapshot, source: Source, known_commit: str, workspace
     code = None
     try:
         if workspace is not None:
-            sandbox.workspace = Mounted(await workspace.provide(), WHOLE)
+            sandbox.workspace = Mounted(await workspace.ensure_mounted(), WHOLE)
         code = await sandbox.run(f"{__package__}.confined.fetching", job, {}, FETCH_TIMEOUT)
     finally:
         if code != 0 and workspace is not None:  # it may be half written
@@ -106,26 +108,30 @@ async def lfs_addresses(
     addresses = await _resolve_host(team, host)
     if team is not None:
         return _allowed_addresses(snapshot, team, addresses, port)
-    least = max(map(_scope, server))
-    if allowed := [each for each in addresses if _scope(each) >= least]:
+    least = max(map(_address_scope, server))
+    if allowed := [each for each in addresses if _address_scope(each) >= least]:
         return allowed
-    place = "loopback address of the leader" if _scope(addresses[0]) is _Scope.LOOPBACK else "private address"
+    place = (
+        "loopback address of the leader"
+        if _address_scope(addresses[0]) is _AddressScope.LOOPBACK
+        else "private address"
+    )
     raise PermissionDenied(f"that is a {place}; let the server name a public one")
 
 
-class _Scope(IntEnum):
+class _AddressScope(IntEnum):
     LOOPBACK = auto()
     PRIVATE = auto()
     PUBLIC = auto()
 
 
-def _scope(address: str) -> _Scope:
+def _address_scope(address: str) -> _AddressScope:
     parsed = ip_address(address)
     parsed = getattr(parsed, "ipv4_mapped", None) or parsed
     if parsed.is_loopback or parsed.is_unspecified:
-        return _Scope.LOOPBACK
+        return _AddressScope.LOOPBACK
     is_metadata = any(parsed in IPv4Network(each) for each in METADATA)
-    return _Scope.PUBLIC if is_public(parsed) and not is_metadata else _Scope.PRIVATE
+    return _AddressScope.PUBLIC if is_public(parsed) and not is_metadata else _AddressScope.PRIVATE
 
 
 def _allowed_addresses(snapshot: Snapshot, team: TeamSpec | None, addresses: list[str], port: int) -> list[str]:
@@ -136,7 +142,7 @@ def _allowed_addresses(snapshot: Snapshot, team: TeamSpec | None, addresses: lis
         each for each in addresses if may_connect(snapshot, team, each, port, is_own=_is_local_address(each))
     ]:
         return allowed
-    if _scope(first := addresses[0]) is _Scope.LOOPBACK:
+    if _address_scope(first := addresses[0]) is _AddressScope.LOOPBACK:
         raise PermissionDenied(f"{first} is the leader itself, to which no team may connect")
     place = f"{first}:{port}"
     advice = who_can(team.name, f"--allow-add egress={place}")
@@ -147,7 +153,7 @@ def may_connect(snapshot: Snapshot, team: TeamSpec, address: str, port: int, *, 
     """Whether a task of the team on the leader's host would be allowed to connect to this address and port. Pure.
 
     `is_own` says that the address belongs to the leader's host."""
-    if _scope(address) is _Scope.LOOPBACK:
+    if _address_scope(address) is _AddressScope.LOOPBACK:
         return False
     is_node = is_own or any(node.description.address == address for node in snapshot.nodes)
     is_node |= snapshot.cluster is not None and address in snapshot.cluster.spec.proxy.addresses

@@ -74,9 +74,9 @@ class Sandbox:
         ours, theirs = socket.socketpair()
         with ours:
             with theirs:
-                ours.sendall(self._settings(module))  # far less than the socket's buffer
+                ours.sendall(self._launch_settings_json(module))  # far less than the socket's buffer
                 process = await self._start(theirs.fileno(), *files.values())
-            relaying = asyncio.create_task(self._relay_all(ours))
+            relaying = asyncio.create_task(self._relay_all_ports(ours))
             try:
                 async with asyncio.timeout(timeout):
                     code = await self._communicate(process, json.dumps({**job, **numbers}).encode())
@@ -99,7 +99,7 @@ class Sandbox:
     def _ports(self) -> list[int]:
         return [self.port, limits.TUNNEL_PORT] if self.tunnel else [self.port]
 
-    def _settings(self, module: str) -> bytes:
+    def _launch_settings_json(self, module: str) -> bytes:
         interpreter = sorted({sys.prefix, sys.base_prefix} - {"/", "/usr", "/usr/local"})
         search_path = os.pathsep.join(str(package.parent) for package in _PACKAGES)
         container = oci_spec(
@@ -140,22 +140,22 @@ class Sandbox:
             self.skipped += len(whole) - len(self.output)
         return await process.wait()
 
-    async def _relay_all(self, channel: socket.socket) -> None:
+    async def _relay_all_ports(self, channel: socket.socket) -> None:
         descriptors = await _receive_descriptors(channel, len(self._ports))
         with ExitStack() as listeners:
             async with asyncio.TaskGroup() as relays:
                 for port, descriptor in zip(self._ports, descriptors, strict=False):
                     listener = listeners.enter_context(socket.socket(fileno=descriptor))
-                    relays.create_task(self._accept(listener, port, relays))
+                    relays.create_task(self._accept_connections(listener, port, relays))
 
-    async def _accept(self, listener: socket.socket, port: int, relays: asyncio.TaskGroup) -> None:
+    async def _accept_connections(self, listener: socket.socket, port: int, relays: asyncio.TaskGroup) -> None:
         loop, slots = asyncio.get_running_loop(), asyncio.Semaphore(MAX_CONNECTIONS)
         listener.setblocking(False)
         while await slots.acquire():
             connection, _ = await loop.sock_accept(listener)
-            relays.create_task(self._relay(connection, port)).add_done_callback(lambda _: slots.release())
+            relays.create_task(self._relay_connection(connection, port)).add_done_callback(lambda _: slots.release())
 
-    async def _relay(self, connection: socket.socket, port: int) -> None:
+    async def _relay_connection(self, connection: socket.socket, port: int) -> None:
         from_inside, to_inside = await asyncio.open_connection(sock=connection)
         with closing(to_inside), suppress(OSError, ValueError, OverflowError):  # also for a malformed line
             try:
@@ -174,7 +174,7 @@ class Sandbox:
                     to_inside.write(f"{error}\n".encode())
                 return
             self.connection_error = ""
-            await asyncio.gather(_copy(from_inside, to_outside), _copy(from_outside, to_inside))
+            await asyncio.gather(_copy_stream(from_inside, to_outside), _copy_stream(from_outside, to_inside))
 
 
 async def _connect(addresses: Sequence[str], port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -202,7 +202,7 @@ async def _receive_descriptors(channel: socket.socket, count: int) -> list[int]:
     return []
 
 
-async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with closing(writer), suppress(OSError):
         while data := await reader.read(_CHUNK):
             writer.write(data)

@@ -56,11 +56,11 @@ class ConfinedWorkers:
         self, source: Source, deployment_id: str, workspace: SourceWorkspace, on_log: OnLog
     ) -> tuple[int, str]:
         address, port = self.cluster_port()
-        sandbox = Sandbox("127.0.0.1", port, [address], Mounted(await workspace.provide(), ONLY_FILES))
+        sandbox = Sandbox("127.0.0.1", port, [address], Mounted(await workspace.ensure_mounted(), ONLY_FILES))
         job = {
             "manager": f"{sandbox.host}:{port}",
-            "tls": await self._certificate(source, deployment_id),
-            "arguments": list(_arguments(source.spec)),
+            "tls": await self._issue_client_certificate(source, deployment_id),
+            "arguments": list(_deploy_arguments(source.spec)),
             "variables": dict(source.spec.variables),
         }
         with os.fdopen(linux.memfd_create("error"), "rb") as errors:
@@ -79,7 +79,7 @@ class ConfinedWorkers:
                 await cancel_and_wait(process)
         return code, visible(error or f"its process exited with code {code}") if code else ""
 
-    async def _certificate(self, source: Source, deployment_id: str) -> list[str]:
+    async def _issue_client_certificate(self, source: Source, deployment_id: str) -> list[str]:
         """Issues a short-lived client certificate for one deployment.
 
         Returns the key, the chain and the CA, as `TlsMaterial` takes them."""
@@ -90,7 +90,7 @@ class ConfinedWorkers:
         return [each.decode() for each in (made.key_pem, chain, snapshot.cluster.ca.certificate_pem)]
 
 
-def _arguments(spec: SourceSpec) -> Iterator[str]:
+def _deploy_arguments(spec: SourceSpec) -> Iterator[str]:
     yield from ("stack", "deploy", "--detach")
     yield from (f"--compose-file={name}" for name in spec.files)
     yield from (f"--profile={name}" for name in spec.profiles)

@@ -26,7 +26,7 @@ _MOUNTING = Path(__file__).with_name("confined") / "mounting.py"
 class SourceWorkspace:
     """The file system for the repository and the checkout of one source.
 
-    It is empty until `provide` is called. `image` is the descriptor of the sparse file."""
+    It is empty until `ensure_mounted` is called. `image` is the descriptor of the sparse file."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -43,7 +43,7 @@ class SourceWorkspace:
     def written_at(self) -> int:
         return os.fstat(self.image).st_mtime_ns
 
-    async def provide(self) -> int:
+    async def ensure_mounted(self) -> int:
         """Creates the file system if there is none. Returns `namespace`. Raises ResourceExhausted."""
         try:
             return await self._create() if self.namespace is None else self.namespace

@@ -110,16 +110,16 @@ def _acme_client(job: AcmeJob, *, by_dns: bool = False) -> Iterator[ClientV2]:
             yield ClientV2(ClientV2.get_directory(job.spec.directory, network), network)
         except (errors.Error, JoseError, OSError, ValueError, LookupError, AttributeError, TypeError) as error:
             response = responses[-1] if responses else None
-            raise _problem(host_of(job.spec.directory), error, response, by_dns=by_dns) from error
+            raise _problem_from_error(host_of(job.spec.directory), error, response, by_dns=by_dns) from error
 
 
-def _problem(host: str, error: Exception, response: Any, *, by_dns: bool) -> Problem:
+def _problem_from_error(host: str, error: Exception, response: Any, *, by_dns: bool) -> Problem:
     if response is None:
         advice = "check --acme-directory and the leader's connection; a private authority may need --acme-ca"
         return Problem(UNREACHABLE, f"{host} cannot be reached: {reason(error)}", advice)
     if isinstance(error, OSError) and not isinstance(error, ValueError):  # bad JSON is both
         return Problem(UNREACHABLE, f"the connection to {host} broke: {reason(error)}")
-    refusal = _refusal(error)
+    refusal = _acme_error_in(error)
     code = refusal.code if refusal is not None else None
     is_down = response.status_code >= 500 or code == "serverInternal"
     is_limited = not is_down and (response.status_code == 429 or code == "rateLimited")
@@ -144,7 +144,7 @@ def _problem(host: str, error: Exception, response: Any, *, by_dns: bool) -> Pro
     return HttpChallengeFailed(ORDER_FAILED, text, advice)
 
 
-def _refusal(error: Exception) -> messages.Error | None:
+def _acme_error_in(error: Exception) -> messages.Error | None:
     if isinstance(error, errors.ValidationError):
         return next(each.error for failed in error.failed_authzrs for each in failed.body.challenges if each.error)
     if isinstance(error, errors.IssuanceError):

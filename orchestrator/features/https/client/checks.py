@@ -48,7 +48,7 @@ def check_domain(job: AcmeJob, domain: str) -> str:
     Returns the address of an AAAA record that this host cannot check because it lacks IPv6, or "". The resolver's
     addresses are tried before those of the zone's name servers, because a private authority may see the same records as
     the resolver."""
-    cached = _addresses(job, domain)
+    cached = _resolve_addresses(job, domain)
     try:
         return _check_addresses(job, domain, cached)
     except Problem:
@@ -62,7 +62,7 @@ def check_domain(job: AcmeJob, domain: str) -> str:
         raise
 
 
-def _addresses(job: AcmeJob, name: str) -> list[str]:
+def _resolve_addresses(job: AcmeJob, name: str) -> list[str]:
     try:
         return [address for type_ in _TYPES for address in lookups.ask_resolver(job, name, type_)[:MAX_ADDRESSES]]
     except DNSException as error:  # its text has timings, so each check would store a new one
@@ -120,7 +120,7 @@ def _check_address(job: AcmeJob, domain: str, address: str) -> None:
     token = secrets.token_urlsafe(32)
     url = f"http://{domain}{CHALLENGE_PATH}/{token}"
     advice = f"point the record to a proxy node, or let that server forward {CHALLENGE_PATH}/; {SKIP_CHECK_ADVICE}"
-    response = _get(job, url, address)
+    response = _http_get(job, url, address)
     try:
         response = _follow_redirects(job, url, address, response)
     except (OSError, ValueError) as error:
@@ -138,7 +138,7 @@ def _check_address(job: AcmeJob, domain: str, address: str) -> None:
 
 def _follow_redirects(job: AcmeJob, url: str, address: str, response: _Response) -> _Response:
     """The response after all redirects. Raises OSError, and ValueError for a redirect that the authority would refuse."""
-    followed, ports = 0, _ports(job)
+    followed, ports = 0, _ports_by_scheme(job)
     while response.status in _REDIRECTS:
         if (followed := followed + 1) > MAX_REDIRECTS:
             raise ValueError(f"more than {MAX_REDIRECTS} redirects follow")
@@ -147,21 +147,24 @@ def _follow_redirects(job: AcmeJob, url: str, address: str, response: _Response)
         if target.scheme not in ports or target.port not in (None, *ports.values()) or not target.hostname:
             raise ValueError(f"the authority does not follow it to {target.scheme}://{target.netloc}")
         if target.hostname != previous:
-            if not (addresses := _usable_addresses(job, _addresses(job, target.hostname))):
+            if not (addresses := _usable_addresses(job, _resolve_addresses(job, target.hostname))):
                 raise ValueError(f"{target.hostname} has no address that the authority uses")
             address = addresses[0]
-        response = _get(job, url, address)
+        response = _http_get(job, url, address)
     return response
 
 
-def _ports(job: AcmeJob) -> dict[str, int]:
+def _ports_by_scheme(job: AcmeJob) -> dict[str, int]:
     return {"http": job.http_port or 80, "https": job.https_port or 443}
 
 
-def _get(job: AcmeJob, url: str, address: str) -> _Response:
+def _http_get(job: AcmeJob, url: str, address: str) -> _Response:
     """Gets the URL from this address. The status is 0 if the server does not speak HTTP. Raises OSError."""
     target = urlsplit(url)
-    port, path = target.port or _ports(job)[target.scheme], target._replace(scheme="", netloc="", fragment="").geturl()
+    port, path = (
+        target.port or _ports_by_scheme(job)[target.scheme],
+        target._replace(scheme="", netloc="", fragment="").geturl(),
+    )
     with contextlib.closing(http.client.HTTPConnection(address, port, TIMEOUT)) as connection:
         connection.connect()
         if target.scheme == "https":

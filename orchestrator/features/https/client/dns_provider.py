@@ -36,18 +36,18 @@ type Record = Mapping[str, Any]  # as lexicon lists it
 
 def check_settings(job: AcmeJob, domain: str) -> None:
     """Checks the provider's settings without calling it. Raises Problem."""
-    _client(job, _record_name(job, domain))
+    _lexicon_client(job, _challenge_record_name(job, domain))
 
 
 def check_zone(job: AcmeJob, domain: str) -> None:
     """Logs in to the provider, and reads the zone that would get the record. Raises Problem."""
-    name = _record_name(job, domain)
-    client = _client(job, name)
+    name = _challenge_record_name(job, domain)
+    client = _lexicon_client(job, name)
     with _provider_errors_as_problems(job, "gives no access to the zone"), client as records:
         records.list_records("TXT", name)
 
 
-def _record_name(job: AcmeJob, domain: str) -> str:
+def _challenge_record_name(job: AcmeJob, domain: str) -> str:
     """Returns the name of the domain's TXT record for DNS-01.
 
     If `_acme-challenge` has a CNAME, its target is returned. A CNAME from a wildcard record is ignored, because it
@@ -63,9 +63,9 @@ def _record_name(job: AcmeJob, domain: str) -> str:
     return name
 
 
-def _client(job: AcmeJob, name: str, default_ttl: int | None = None, like: Record | None = None) -> Client:
+def _lexicon_client(job: AcmeJob, name: str, default_ttl: int | None = None, like: Record | None = None) -> Client:
     """Lexicon's client for the zone of this record. New records get the TTL of `like`, if it has one. Raises Problem."""
-    settings = _settings(job)
+    settings = _provider_settings(job)
     provider, delegated = settings.pop("provider"), settings.pop("delegated", "").lower().strip(".")
     is_below = f".{name}".endswith((f".{delegated}", f".{delegated}.{lookups.registered_domain(name)}"))
     config = {"provider_name": provider, "domain": name, "delegated": delegated if is_below else ""}
@@ -76,7 +76,7 @@ def _client(job: AcmeJob, name: str, default_ttl: int | None = None, like: Recor
             f"the provider in the secret {job.spec.dns_secret} is not known, or needs a library that is not included"
         )
         raise Problem(KIND, problem, _settings_advice(job)) from error
-    options = _options(job, client, settings)
+    options = _provider_options(job, client, settings)
     ttl = options.pop("ttl") or default_ttl
     if like is not None:
         # At Hetzner, a record without a TTL has the zone's. Only "0" keeps lexicon from sending another.
@@ -87,7 +87,7 @@ def _client(job: AcmeJob, name: str, default_ttl: int | None = None, like: Recor
     return client
 
 
-def _options(job: AcmeJob, client: Client, settings: dict[str, str]) -> dict[str, object]:
+def _provider_options(job: AcmeJob, client: Client, settings: dict[str, str]) -> dict[str, object]:
     """Converts the settings into the provider's options.
 
     Providers expect the types and defaults that lexicon's command gives to their flags."""
@@ -121,7 +121,7 @@ def _refuse_zone_with_mail(job: AcmeJob, zone: str) -> None:
     raise Problem(KIND, f"a change at Namecheap could delete the MX records of {zone}", advice)
 
 
-def _settings(job: AcmeJob) -> dict[str, str]:
+def _provider_settings(job: AcmeJob) -> dict[str, str]:
     """Reads the secret's lines KEY=VALUE. Keys may be written as lexicon's flags."""
     if not job.dns_settings:
         secret = job.spec.dns_secret
@@ -158,8 +158,8 @@ def publish_txt_record(job: AcmeJob, domain: str, value: str) -> Iterator[None]:
     block.
 
     Raises Problem."""
-    name = _record_name(job, domain)
-    client = _client(job, name)
+    name = _challenge_record_name(job, domain)
+    client = _lexicon_client(job, name)
     with _provider_errors_as_problems(job, "did not create the TXT record"), client as records:
         if records.create_record("TXT", name, value) is False:  # some providers return None for a success
             raise RuntimeError("it gave no reason")
@@ -176,12 +176,12 @@ def update_addresses(job: AcmeJob, name: str) -> None:
     problems: list[Problem] = []
     for type_, version in (("A", 4), ("AAAA", 6)):
         if healthy := [address for address in job.records.healthy if ip_address(address).version == version]:
-            problems += _update_type(job, name, type_, healthy)
+            problems += _update_records_of_type(job, name, type_, healthy)
     if problems:
         raise problems[0]
 
 
-def _update_type(job: AcmeJob, name: str, type_: str, healthy: list[str]) -> Iterator[Problem]:
+def _update_records_of_type(job: AcmeJob, name: str, type_: str, healthy: list[str]) -> Iterator[Problem]:
     """Adds the healthy addresses to the name's A or AAAA records, and removes the unwanted ones. Yields the problems.
 
     A record is removed only while the provider lists a healthy one. So one record always stays, and new ones copy its
@@ -193,7 +193,7 @@ def _update_type(job: AcmeJob, name: str, type_: str, healthy: list[str]) -> Ite
         for address in missing:
             try:
                 with _provider_session(job, name, like=next(iter(current.values()), None)) as (provider, label):
-                    _create(provider, type_, label, address)
+                    _create_address_record(provider, type_, label, address)
             except Problem as problem:  # the record of a dead host must go anyway
                 yield problem
         if missing:
@@ -212,7 +212,7 @@ def _update_type(job: AcmeJob, name: str, type_: str, healthy: list[str]) -> Ite
 @contextlib.contextmanager
 def _provider_session(job: AcmeJob, name: str, like: Record | None = None) -> Iterator[tuple[Provider, str]]:
     """Logs in. Yields the provider, and its spelling of the name. Raises Problem."""
-    client = _client(job, name, ADDRESS_TTL, like)
+    client = _lexicon_client(job, name, ADDRESS_TTL, like)
     with _provider_errors_as_problems(job, "did not update them"), client as records:
         is_at = client.provider_name in _APEX_IS_AT and name == records.provider.domain
         yield records.provider, "@" if is_at else name
@@ -225,7 +225,7 @@ def _list_address_records(job: AcmeJob, name: str, type_: str) -> dict[str, Reco
         return {str(ip_address(each["content"])): each for each in found if each["type"] == type_}
 
 
-def _create(provider: Provider, type_: str, name: str, address: str) -> None:
+def _create_address_record(provider: Provider, type_: str, name: str, address: str) -> None:
     """Creates an address record, behind Cloudflare's proxy if the name's other records are.
 
     Lexicon neither reads nor writes whether a record is behind Cloudflare's proxy."""
@@ -256,7 +256,7 @@ def _without_credentials(job: AcmeJob, text: str) -> str:
 
     Some providers have their token in the URL, where it may be encoded."""
     text = re.sub(r"(url: |\w+://)\S+", "URL", text)
-    for value in sorted(filter(None, _settings(job).values()), key=len, reverse=True):
+    for value in sorted(filter(None, _provider_settings(job).values()), key=len, reverse=True):
         text = text.replace(value, "***")
     return text
 

@@ -20,18 +20,18 @@ THREADS = 32
 def run_acme_job(job: AcmeJob) -> dict[str, AcmeResult]:
     """Carries out the job, and returns the results by domain."""
     if job.HasField("records"):
-        return {name: _update_addresses(job, name) for name in job.records.names}
+        return {name: _update_address_records(job, name) for name in job.records.names}
     if job.order:
-        return {domain: _order(job, domain) for domain in job.chains}
+        return {domain: _order_and_report(job, domain) for domain in job.chains}
     with ThreadPoolExecutor(THREADS) as pool:
-        results = dict(zip(job.chains, pool.map(partial(_check, job), job.chains), strict=True))
+        results = dict(zip(job.chains, pool.map(partial(_check_domain, job), job.chains), strict=True))
     passed = [domain for domain, result in results.items() if not result.HasField("problem")]
     for domain, at in authority.suggested_renewals(job, passed).items():
         results[domain].renew = at
     return results
 
 
-def _update_addresses(job: AcmeJob, name: str) -> AcmeResult:
+def _update_address_records(job: AcmeJob, name: str) -> AcmeResult:
     try:
         dns_provider.update_addresses(job, name)
     except Problem as problem:
@@ -39,19 +39,19 @@ def _update_addresses(job: AcmeJob, name: str) -> AcmeResult:
     return AcmeResult()
 
 
-def _check(job: AcmeJob, domain: str) -> AcmeResult:
+def _check_domain(job: AcmeJob, domain: str) -> AcmeResult:
     result = AcmeResult(registered_domain=lookups.registered_domain(domain))
     try:
         if domain.startswith(WILDCARD):
             dns_provider.check_settings(job, domain)
         elif not job.spec.skip_check:
-            result.unchecked_address = _check_name(job, domain)
+            result.unchecked_address = _check_http_or_dns(job, domain)
     except Problem as problem:
         result.problem.CopyFrom(problem.result.problem)
     return result
 
 
-def _check_name(job: AcmeJob, domain: str) -> str:
+def _check_http_or_dns(job: AcmeJob, domain: str) -> str:
     try:
         return checks.check_domain(job, domain)
     except Problem as problem:
@@ -61,7 +61,7 @@ def _check_name(job: AcmeJob, domain: str) -> str:
         return ""
 
 
-def _order(job: AcmeJob, domain: str) -> AcmeResult:
+def _order_and_report(job: AcmeJob, domain: str) -> AcmeResult:
     try:
         return AcmeResult(issued=_order_certificate(job, domain))
     except Problem as problem:

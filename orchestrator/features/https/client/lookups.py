@@ -30,7 +30,7 @@ def registered_domain(name: str) -> str:
 
 def ask_resolver(job: AcmeJob, name: str, type_: str) -> list[str]:
     """Returns the records of a name from the resolver, which may answer from its cache. The resolver follows CNAMEs."""
-    return _values(_ask(_resolver(job), name, type_), type_)
+    return _record_values(_query(_configured_resolver(job), name, type_), type_)
 
 
 def ask_name_servers(job: AcmeJob, name: str, type_: str) -> list[str]:
@@ -44,13 +44,13 @@ def fresh_answers(job: AcmeJob, name: str, type_: str) -> Iterator[list[str]]:
     is_answered = False
     for host in _name_servers(job, name)[:MAX_NAME_SERVERS]:
         with contextlib.suppress(DNSException):
-            server = _server_at(ask_resolver(job, host, "A"), job.dns_port or 53)
-            response = _ask(server, name, type_, NAME_SERVER_TIMEOUT)
+            server = _resolver_for_addresses(ask_resolver(job, host, "A"), job.dns_port or 53)
+            response = _query(server, name, type_, NAME_SERVER_TIMEOUT)
             if response.flags & dns.flags.AA:
                 is_answered = True
-                yield _values(response, type_, owner=name)
+                yield _record_values(response, type_, owner=name)
     if not is_answered:
-        yield _values(_ask(_resolver(job), name, type_), type_, owner=name)
+        yield _record_values(_query(_configured_resolver(job), name, type_), type_, owner=name)
 
 
 def canonical_name(job: AcmeJob, name: str) -> str:
@@ -65,26 +65,26 @@ def canonical_name(job: AcmeJob, name: str) -> str:
 def _name_servers(job: AcmeJob, name: str) -> list[str]:
     with contextlib.suppress(DNSException):
         while "." in name:
-            if hosts := _values(_ask(_resolver(job), name, "NS"), "NS", owner=name):
+            if hosts := _record_values(_query(_configured_resolver(job), name, "NS"), "NS", owner=name):
                 return hosts
             name = name.partition(".")[2]
     return []
 
 
-def _resolver(job: AcmeJob) -> dns.resolver.Resolver:
+def _configured_resolver(job: AcmeJob) -> dns.resolver.Resolver:
     if not job.spec.resolver:
         return dns.resolver.Resolver()
     address, port = parse_resolver(job.spec.resolver)
-    return _server_at([address], port)
+    return _resolver_for_addresses([address], port)
 
 
-def _server_at(addresses: list[str], port: int) -> dns.resolver.Resolver:
+def _resolver_for_addresses(addresses: list[str], port: int) -> dns.resolver.Resolver:
     server = dns.resolver.Resolver(configure=False)
     server.port, server.nameservers = port, addresses
     return server
 
 
-def _ask(server: dns.resolver.Resolver, name: str, type_: str, timeout: float | None = None) -> Message:
+def _query(server: dns.resolver.Resolver, name: str, type_: str, timeout: float | None = None) -> Message:
     absolute = dns.name.from_text(name)
     try:
         return server.resolve(absolute, type_, raise_on_no_answer=False, lifetime=timeout).response
@@ -93,6 +93,6 @@ def _ask(server: dns.resolver.Resolver, name: str, type_: str, timeout: float | 
         return response
 
 
-def _values(response: Message, type_: str, owner: str = "") -> list[str]:
+def _record_values(response: Message, type_: str, owner: str = "") -> list[str]:
     sets = (each for each in response.answer if not owner or each.name == dns.name.from_text(owner))
     return sorted(record.to_text() for each in sets if each.rdtype.name == type_ for record in each)

@@ -1,4 +1,4 @@
-"""Runs the leader's `Carrier` of releases in a simulated world, on an event loop that follows the world's clock."""
+"""Runs the leader's `ReleaseRunner` of releases in a simulated world, on an event loop that follows the world's clock."""
 
 import asyncio
 import math
@@ -17,7 +17,7 @@ from orchestrator.core.store import Change
 from orchestrator.core.store.changes import to_action
 from orchestrator.core.store.transactions import MAX_ENTRY_BYTES
 from orchestrator.features.delivery.clones.keeping import CloneKeeper, Nodes
-from orchestrator.features.delivery.releases.carrying import Carrier
+from orchestrator.features.delivery.releases.carrying import ReleaseRunner
 from orchestrator.features.delivery.requests.approval import conclude
 from orchestrator.features.delivery.requests.keeping import keep_requests
 from orchestrator.features.delivery.sources.budget import Workspaces
@@ -68,7 +68,7 @@ class WorldLoop(VirtualLoop):
 
 
 class Leader:
-    """Also the carrier's `Transactions`."""
+    """Also the runner's `Transactions`."""
 
     def __init__(self, world: Any) -> None:
         self.world, self.loop, self.tasks = world, WorldLoop(world, self._turn), []
@@ -107,11 +107,11 @@ class Leader:
         world = self.world
         if self.is_replaced:
             self.stop()
-            carrier = Carrier(world.store, self, asyncio.Lock(), world.clock, world.new_id, random.Random(1))
-            loops = [carrier.run(StrictSupervisor()), carrier.reap(), keep_requests(carrier)]
+            runner = ReleaseRunner(world.store, self, asyncio.Lock(), world.clock, world.new_id, random.Random(1))
+            loops = [runner.run(StrictSupervisor()), runner.reap(), keep_requests(runner)]
             if self.nodes is not None:
-                loops.append(CloneKeeper(carrier, self.nodes, conclude).run(StrictSupervisor()))
-                loops.append(ReleaseSnapshots(carrier, self.nodes).run(StrictSupervisor()))
+                loops.append(CloneKeeper(runner, self.nodes, conclude).run(StrictSupervisor()))
+                loops.append(ReleaseSnapshots(runner, self.nodes).run(StrictSupervisor()))
             if self.meters is not None:
                 loops.append(MeteredAutoscaler(world, self, self.meters).run())
             if self.agent_channel is not None:

@@ -57,7 +57,7 @@ _ENDLESS = {StackRequest.CAUSE_NO_VERDICT: states.RULES[StackRequest.CAUSE_NO_VE
 DEFECTS = {
     "dead-host-blocks-rollback": Defect(rules.GOES_OUT, 52, [(Disruptions, "_has_other_serving_slot", _NEVER)]),
     "any-failure-disarms-rollback": Defect(
-        rules.GOES_OUT, 10, [(rollbacks, "_follows_own_failure", _follows_any_failure)]
+        rules.GOES_OUT, 10, [(rollbacks, "_follows_own_failed_deployment", _follows_any_failure)]
     ),
     "earlier-release-is-blamed": Defect(
         rules.UNDOES_EXACTLY,
@@ -67,7 +67,9 @@ DEFECTS = {
             (crashes, "_services_still_on_release", _still_has_revisions),
         ],
     ),
-    "one-way-is-forgotten": Defect(rules.WAY_BACK, 12, [(ReleaseHistory, "one_way_since", _returning(None))]),
+    "one-way-is-forgotten": Defect(
+        rules.WAY_BACK, 12, [(ReleaseHistory, "find_one_way_release_since", _returning(None))]
+    ),
     "secret-of-update-is-removed": Defect(rules.WAY_BACK, 15, [(in_use, "_is_updating", _NEVER)]),
     "older-request-undoes-repair": Defect(
         rules.NOTHING_OLDER, 10, [(module, "services_changed_since", _NOTHING) for module in (approval, deploying)]

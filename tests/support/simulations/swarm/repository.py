@@ -47,10 +47,12 @@ class Workers:
     async def deploy(self, source, deployment_id, workspace, on_log):
         world, commit = self._world, os.pread(workspace.image, 100, 0).decode()
         world.on_build(commit)
-        tls = TlsMaterial(*(pem.encode() for pem in await self._confined._certificate(source, deployment_id)))
+        tls = TlsMaterial(
+            *(pem.encode() for pem in await self._confined._issue_client_certificate(source, deployment_id))
+        )
         await on_log("Building\n", 0)
         await asyncio.sleep(world.rng.uniform(*BUILD_TIME))
-        group, verb, *rest = workers._arguments(source.spec)
+        group, verb, *rest = workers._deploy_arguments(source.spec)
         arguments = [group, verb, f"--compose-file={world.repository.projects[commit]}/compose.yaml", *rest]
         errors = []
 

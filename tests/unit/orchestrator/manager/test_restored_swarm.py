@@ -59,7 +59,7 @@ def test_it_makes_no_backups() -> None:
 
 
 def test_it_orders_no_certificates_unless_its_host_was_a_manager_of_the_original() -> None:
-    assert orders.due_domains(restored(), {}, (), NOW) == orders.Due([], [])
+    assert orders.due_domains(restored(), {}, (), NOW) == orders.DueDomains([], [])
     assert orders.due_domains(restored("m1", 1), {}, (), NOW).checks == ["shop.example"]
 
 

@@ -44,7 +44,7 @@ def test_secrets_and_env_files_are_read_alike(line: str, encoding: str, value: s
 
     assert credentials(PLAN, saved("RESTIC_PASSWORD")).variables == {"RESTIC_PASSWORD": value}
     job = AcmeJob(dns_settings=saved("auth_token", "provider=cloudflare"))
-    assert dns_provider._settings(job)["auth_token"] == value  # its public functions ask name servers
+    assert dns_provider._provider_settings(job)["auth_token"] == value  # its public functions ask name servers
     (tmp_path / ".env").write_bytes(saved("A"))
     assert environment_file(read_text(str(tmp_path / ".env")), ".env", {}, Problems()) == {"A": value}
 
@@ -86,9 +86,9 @@ def test_env_file_warns_of_the_quotes_that_it_keeps() -> None:
 
 
 def test_only_the_comments_of_a_dns_secret_may_have_invalid_bytes() -> None:
-    assert dns_provider._settings(AcmeJob(dns_settings=b"# B\xfcro\nprovider=ovh")) == {"provider": "ovh"}
+    assert dns_provider._provider_settings(AcmeJob(dns_settings=b"# B\xfcro\nprovider=ovh")) == {"provider": "ovh"}
     with pytest.raises(dns_provider.Problem, match="not valid UTF-8"):
-        dns_provider._settings(AcmeJob(dns_settings=b"provider=ovh\nauth_password=gr\xfcn"))
+        dns_provider._provider_settings(AcmeJob(dns_settings=b"provider=ovh\nauth_password=gr\xfcn"))
 
 
 @pytest.mark.parametrize("read", [entries, raw_lines])

@@ -48,20 +48,20 @@ class Checkout:
         hashes = "sha1" if len(commit) == _SHA1_DIGITS else "sha256"
         origin = _digest(f"{remote.url} {hashes} {is_partial}")
         if (
-            self._pop_record("origin") != origin
+            self._pop_marker("origin") != origin
             or len(list(self._git_directory.glob("objects/pack/*.pack"))) > MAX_PACKS
         ):
             self._git_directory.mkdir(parents=True, exist_ok=True)
             empty_directory(self._git_directory)
             run("git", "init", "--quiet", "--bare", f"--object-format={hashes}", str(self._git_directory))
             self._git("remote", "add", "--", "origin", remote.url)
-        self._record("origin", origin)
+        self._write_marker("origin", origin)
 
-    def _record(self, name: str, value: str) -> None:
+    def _write_marker(self, name: str, value: str) -> None:
         (self._git_directory / name).write_text(value)
 
-    def _pop_record(self, name: str) -> str:
-        """Returns the value that `_record` has stored under `name`, or "", and deletes it.
+    def _pop_marker(self, name: str) -> str:
+        """Returns the value that `_write_marker` has stored under `name`, or "", and deletes it.
 
         So the next poll finds no value if this poll fails before it records a new one."""
         file = self._git_directory / name
@@ -96,24 +96,24 @@ class Checkout:
     def write(self, path: str = "", nesting: int = 0) -> str:
         """Writes this directory of the commit, with its submodules and LFS files. Returns the id of its tree."""
         self._git("update-ref", "refs/fetched", self.commit)  # the next fetch tells the server that we have it
-        tree = self._tree(path)
+        tree = self._tree_id(path)
         entries = self._git("ls-tree", "-r", "-z", tree).split("\0")
         submodules = list(self._submodules(entries, path))
         # Git neither removes the files of a submodule, nor rewrites a file whose attributes have changed.
         attributes = [each for each in entries if each.endswith(".gitattributes")]
         layout = _digest(repr((attributes, [each.directory for each in submodules])))
-        if self._pop_record("layout") != layout:
+        if self._pop_marker("layout") != layout:
             empty_directory(self._directory)
         self._git("read-tree", "--reset", "-u", tree)
-        self._record("layout", layout)
-        self._write_large_files(path, [each.directory for each in submodules])
+        self._write_marker("layout", layout)
+        self._write_lfs_files(path, [each.directory for each in submodules])
         for submodule in submodules:
             self._write_submodule(*submodule, nesting + 1)
         return tree
 
-    def _write_large_files(self, path: str, submodules: Sequence[Path]) -> None:
+    def _write_lfs_files(self, path: str, submodules: Sequence[Path]) -> None:
         pointers = list(lfs.pointers(self._directory, submodules))
-        settings = self._settings(".lfsconfig") if pointers else {}
+        settings = self._read_git_config(".lfsconfig") if pointers else {}
         wanted = []
         for pointer in pointers:
             name = PurePosixPath(path, pointer.file.relative_to(self._directory))
@@ -134,7 +134,7 @@ class Checkout:
             raise Failed(f'the submodule "{directory}": {error}') from None
         checkout.write(nesting=nesting)
 
-    def _tree(self, path: str) -> str:
+    def _tree_id(self, path: str) -> str:
         if not path:
             return self._git("rev-parse", f"{self.commit}^{{tree}}").strip()
         entry = self._git("ls-tree", self.commit, "--", path).split()
@@ -142,7 +142,7 @@ class Checkout:
             raise Refused(f'it has no directory "{path}"; choose another with `source update --path`')
         return entry[2]
 
-    def _settings(self, file: str) -> dict[str, str]:
+    def _read_git_config(self, file: str) -> dict[str, str]:
         """The settings in a Git configuration file at the top of the commit."""
         if not self._git("ls-tree", self.commit, "--", file):
             return {}
@@ -152,7 +152,7 @@ class Checkout:
     def _submodules(self, entries: Sequence[str], path: str) -> Iterator[Submodule]:
         """Yields the submodules to check out. `entries` are the lines of `ls-tree`."""
         links = [each.split("\t", 1) for each in entries if each.startswith("160000 ")]
-        settings = self._settings(".gitmodules") if links else {}
+        settings = self._read_git_config(".gitmodules") if links else {}
         sections = {Path(value): key.removesuffix(".path") for key, value in settings.items() if key.endswith(".path")}
         for entry, name in links:
             section, directory = sections.get(Path(path, name), ""), self._directory / name

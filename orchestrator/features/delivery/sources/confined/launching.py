@@ -58,7 +58,7 @@ def _write_bundle(settings: dict[str, Any]) -> None:
         (root / "etc" / name).write_text(text)
 
 
-def _runtime(names: list[str]) -> str:
+def _choose_runtime(names: list[str]) -> str:
     runtime = next(filter(shutil.which, names), None)
     if runtime is None:
         raise OSError(f"install {' or '.join(names)} on all managers")
@@ -79,7 +79,7 @@ def main(channel: int, *files: int) -> int:
     settings = json.loads(caller.makefile().readline())
     _hand_over_listeners(settings["address"], settings["ports"], caller)
     _write_bundle(settings)
-    runtime = _runtime(settings["runtimes"])
+    runtime = _choose_runtime(settings["runtimes"])
     command = (runtime, "run", f"--preserve-fds={len(files)}", "--no-new-keyring", "sandbox")
     container = subprocess.Popen(command, cwd=_BUNDLE, pass_fds=preserved)
     threading.Thread(target=_kill_after, args=(caller, runtime, container), daemon=True).start()

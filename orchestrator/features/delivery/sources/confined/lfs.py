@@ -54,7 +54,7 @@ class Pointer(NamedTuple):
     size: int
 
     @property
-    def kept(self) -> Path:
+    def cache_path(self) -> Path:
         """The path at which the cache keeps the downloaded file.
 
         The path includes the file's mode, because all hard links to a file have the same mode."""
@@ -111,14 +111,14 @@ class Downloads:
             raise TooLarge
         for batch in batched(missing, MAX_BATCH, strict=False):
             with _errors_naming_file(batch[0]):
-                answers = self._ask(batch)
+                answers = self._request_download_urls(batch)
             for pointer in batch:
                 with _errors_naming_file(pointer):
                     self._download(pointer, answers[pointer.oid])
                 with suppress(FileExistsError):  # another pointer names it too
-                    pointer.kept.hardlink_to(pointer.file)
+                    pointer.cache_path.hardlink_to(pointer.file)
 
-    def _endpoint(self) -> dict[str, Any]:
+    def _batch_endpoint(self) -> dict[str, Any]:
         remote = self._remote
         if self._url and _server_of(self._url) != self._server:  # whoever can push could choose any host
             raise _ForbiddenLocation(
@@ -130,8 +130,8 @@ class Downloads:
         answer = run(*self._credentials.ssh, f"-p{remote.port}", f"{remote.user}@{remote.host}", command)
         return dict(json.loads(answer))
 
-    def _ask(self, batch: Sequence[Pointer]) -> dict[str, Any]:
-        endpoint = self._endpoint()
+    def _request_download_urls(self, batch: Sequence[Pointer]) -> dict[str, Any]:
+        endpoint = self._batch_endpoint()
         objects = {each.oid: {"oid": each.oid, "size": each.size} for each in batch}
         body = json.dumps({"operation": "download", "transfers": ["basic"], "objects": list(objects.values())})
         headers = {"Accept": _MEDIA_TYPE, "Content-Type": _MEDIA_TYPE} | (endpoint.get("header") or {})
@@ -166,7 +166,7 @@ class Downloads:
                     yield response
                     return
                 if not (location := response.getheader("Location")):
-                    raise Failed(f"the server says: {response.status} {_message(response)}")
+                    raise Failed(f"the server says: {response.status} {_error_message(response)}")
                 url = urljoin(url, location)
         raise Failed("the server redirects too often")
 
@@ -188,10 +188,10 @@ def _restore_from_cache(pointer: Pointer) -> bool:
     """Replaces the pointer with its file from the cache, if an earlier poll has downloaded that.
 
     Returns whether it did."""
-    if not (kept := pointer.kept).exists():
+    if not (cached := pointer.cache_path).exists():
         return False
     pointer.file.unlink()
-    pointer.file.hardlink_to(kept)
+    pointer.file.hardlink_to(cached)
     return True
 
 
@@ -211,7 +211,7 @@ class _ForbiddenLocation(Exception):
     """An LFS file is at a URL that must not be used. The message says where the file is, and what to do."""
 
 
-def _message(response: HTTPResponse) -> str:
+def _error_message(response: HTTPResponse) -> str:
     with suppress(ValueError, LookupError, TypeError):
         return str(json.loads(response.read(_CHUNK))["message"])
     return response.reason

@@ -61,7 +61,7 @@ DEFECTS = {  # what is replaced by what, in which stack, and what the simulation
     ),
     "any node may go": ({"orchestrator.api.nodes.changes.why_not_remove": nothing}, "database", "no node has all"),
     "no question before an empty volume": (
-        {f"{FEATURES}.delivery.requests.deploying._check_nothing_emptied": nothing},
+        {f"{FEATURES}.delivery.requests.deploying._check_no_mount_loses_files": nothing},
         "database",
         "without",
     ),

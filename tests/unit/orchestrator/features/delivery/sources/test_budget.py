@@ -40,13 +40,13 @@ def write(workspace: SourceWorkspace, text: str) -> None:
 
 def fill(kept: Workspaces, sources: str) -> None:
     for seconds, name in enumerate(sources):
-        with kept.lent(name) as workspace:
+        with kept.borrow_workspace(name) as workspace:
             write(workspace, name)
             os.utime(workspace.image, (seconds, seconds))
 
 
 def contents(kept: Workspaces, source: str) -> str:
-    with kept.lent(source) as workspace:
+    with kept.borrow_workspace(source) as workspace:
         return os.pread(workspace.image, 1, 0).decode()
 
 
@@ -59,7 +59,7 @@ async def test_existing_sources_with_the_newest_commits_keep_their_workspaces(ke
 
 async def test_nothing_stays_after_a_lost_leadership(kept: Workspaces, leading, tmp_path: Path) -> None:
     fill(kept, "ab")
-    with kept.lent("a"):
+    with kept.borrow_workspace("a"):
         await cancel_and_wait(leading)
     assert [contents(kept, name) for name in "ab"] == ["", ""] and not any(tmp_path.iterdir())
 
@@ -67,11 +67,15 @@ async def test_nothing_stays_after_a_lost_leadership(kept: Workspaces, leading, 
 async def test_lent_workspaces_take_the_room_of_idle_ones_and_only_queued_ones_are_emptied(kept, monkeypatch) -> None:
     monkeypatch.setattr(budget, "MAX_BYTES", 4 * UNIT)
     fill(kept, "ab")
-    with kept.lent("x") as running, kept.lent("y") as first, kept.lent("z") as second:
+    with (
+        kept.borrow_workspace("x") as running,
+        kept.borrow_workspace("y") as first,
+        kept.borrow_workspace("z") as second,
+    ):
         write(running, "12")
         write(first, "1")
-        with kept.queued(first):
+        with kept.waiting_for_deployment(first):
             write(second, "12")
-            with kept.queued(second):
+            with kept.waiting_for_deployment(second):
                 assert [each.bytes_on_disk // UNIT for each in (running, first, second)] == [2, 1, 0]
                 assert [contents(kept, name) for name in "ab"] == ["", "b"]

@@ -68,7 +68,7 @@ class Followed:
             deployments.record_poll(ledger, Polled(commit, tree), id_, now)
         if starts := (self.newest.id, self.newest.state) == (id_, Deployment.QUEUED):
             with self.ledger() as ledger:
-                move(ledger.push, stacks.StackRequest.CAUSE_BUILD_BEGAN)
+                move(ledger.newest_push, stacks.StackRequest.CAUSE_BUILD_BEGAN)
         return starts
 
     def release(self, state: stacks.ReleaseState.ValueType, user: str = "git:shop", **fields: object) -> stacks.Release:
@@ -77,9 +77,11 @@ class Followed:
             id=f"r{number}", stack="shop", number=number, state=state, actor=Actor(user=user), **fields
         )
         made.source, made.commit = stacks.RELEASE_SOURCE_DEPLOY, self.newest.commit
-        made.request = ledger.push.number if user == "git:shop" else 0
+        made.request = ledger.newest_push.number if user == "git:shop" else 0
         decided = Submitted([[Create(made)]], made)
-        (changes,) = (store_request(ledger, ledger.push, decided, self.ids) if user == "git:shop" else decided).commits
+        (changes,) = (
+            store_request(ledger, ledger.newest_push, decided, self.ids) if user == "git:shop" else decided
+        ).commits
         self.commit(changes)
         return copy_of(self.snapshot.releases[made.id])
 
