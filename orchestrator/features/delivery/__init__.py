@@ -1,4 +1,7 @@
-"""Takes a change of a stack to production: from a push or a `stack deploy` to a release that serves or is rolled back.
+"""Takes a change of a stack to production: from a push or a `stack deploy` to a release that succeeds or is rolled back.
+
+A *release* is a numbered state of a whole stack. A *clone* is an isolated stack that starts with the data of another one.
+A *rehearsal* tries a release and its rollback on a clone, before production gets the release.
 
 Each package may import only those below it:
 

@@ -1,8 +1,8 @@
-"""Creates the swarm's keys for sites, and signs certificates with the internal CA.
+"""Creates the swarm's keys for HTTPS, and signs the certificates of domains with the swarm's internal CA.
 
-The internal CA is not the cluster's. So a browser that trusts it trusts no node, and a site's key opens no cluster port.
-
-It also survives a rotation of the cluster's CA, so users import it only once.
+The internal CA is separate from the cluster CA, which signs the nodes. So a browser that trusts the internal CA trusts no
+node, and a domain's key gives no access to the cluster. The internal CA also survives a rotation of the cluster CA, so
+users import it only once.
 """
 
 import base64
@@ -45,7 +45,7 @@ def create_missing_keys(snapshot: Snapshot, now: float) -> list[Change]:
 
 
 def issue(keys: SiteKeys, domains: Iterable[str], now: float) -> dict[str, Issued]:
-    """A new key and its certificate for each domain."""
+    """Makes a new key for each domain, and signs its certificate with the internal CA. Returns both by domain."""
     ca = x509.load_pem_x509_certificate(keys.ca_pem)
     ca_key = serialization.load_pem_private_key(keys.ca_key_pem, None)
     assert isinstance(ca_key, ec.EllipticCurvePrivateKey)

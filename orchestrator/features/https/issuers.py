@@ -35,7 +35,7 @@ def issuer_of(domain: str, directory: str) -> str:
 
 
 def is_private(host: str) -> bool:
-    """Whether a name or an address has no meaning on the internet."""
+    """Whether the host is a private IP address, or a name that public DNS cannot have, such as `shop.test` or `db`."""
     try:
         return not ipaddress.ip_address(host).is_global
     except ValueError:
@@ -48,5 +48,5 @@ def host_of(issuer: str) -> str:
 
 
 def wildcard_of(domain: str) -> str:
-    """The wildcard that covers a domain."""
+    """Returns the wildcard that covers a domain: `*.example.com` for `shop.example.com`."""
     return WILDCARD + domain.partition(".")[2]

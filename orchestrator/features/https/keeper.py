@@ -1,6 +1,7 @@
 """The leader's task that issues and renews the certificates of routes.
 
-It runs the decisions of `upkeep` and `orders`.
+It runs the decisions of the modules upkeep.py and orders.py. A *check* tests that a domain leads to this swarm, and an
+*order* asks the ACME authority for a certificate. The ACME client does both in a child process, which takes an `AcmeJob`.
 """
 
 import asyncio
@@ -40,7 +41,9 @@ type Client = Callable[[AcmeJob], Awaitable[Mapping[str, AcmeResult]]]  # the re
 
 
 async def run_client(job: AcmeJob) -> Mapping[str, AcmeResult]:
-    """Runs a job in a child process. Its libraries block, and would take memory for as long as the manager runs."""
+    """Runs the ACME client for one job in a child process, and returns its results by domain.
+
+    The client's libraries block, and would take memory for as long as the manager runs."""
     command = python("-m", "orchestrator.features.https.client")
     timeout = ORDER_TIMEOUT if job.order else CHECK_TIMEOUT
     return AcmeResults.FromString((await run(command, stdin=job.SerializeToString(), timeout=timeout)).stdout).domains
@@ -97,7 +100,9 @@ class CertificateKeeper:
 
     @staticmethod
     async def _retry_write[T](write: Callable[[], Awaitable[T]]) -> T:
-        """Repeats `write` until it succeeds. An error would restart all the leader's work, and could lose a certificate."""
+        """Repeats `write` until it succeeds.
+
+        Raising the error would restart all loops of the leader, and could lose a certificate that was just issued."""
         while True:
             try:
                 return await write()
@@ -141,6 +146,9 @@ class CertificateKeeper:
         checked.update(dict.fromkeys(job.chains, began))
 
     async def _begin_order(self, domain: str) -> AcmeJob | None:
+        """Stores a new order for the domain, and returns its job for the ACME client.
+
+        Returns None if a rate limit delays the order, or if the domain no longer uses the swarm's ACME authority."""
         snapshot, job = self.store.snapshot(), self._new_job_for([domain], order=True)
         if not job.chains:
             return None
@@ -159,7 +167,7 @@ class CertificateKeeper:
     async def _run_job_and_store_results(
         self, job: AcmeJob, apply: Callable[[SiteCertificate, AcmeResult, float], None]
     ) -> Mapping[str, AcmeResult]:
-        """Runs the job, and stores its results unless the authority has changed meanwhile."""
+        """Runs the ACME client, and stores each result with `apply`, unless the domain's issuer has changed meanwhile."""
         try:
             results = await self.client(job) if job.chains else {}
         except SwarmError as error:

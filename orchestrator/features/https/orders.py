@@ -1,9 +1,11 @@
 """Decides when to check a domain and when to order its certificate, and records the results. Pure.
 
-A first order needs a check that passed after the order became due. A renewal that is due goes ahead despite a failed check,
-because the check can be wrong. Checks cost nothing at the authority, so a failed one is repeated within a minute.
+An *order* asks the ACME authority for a certificate. A *check* is our own test that the domain leads to this swarm. The
+first order of a domain needs a check that passed after the order became due. A renewal that is due goes ahead despite a
+failed check, because the check can be wrong. Checks do not use up the authority's rate limits, so a failed check is
+repeated within a minute.
 
-A failed order waits for its backoff. Each order is stored before it starts, so it counts against the limits even if the
+A failed order is retried with backoff. Each order is stored before it starts, so the rate limits include it even if the
 leader dies. The next leader then simply orders again.
 """
 
@@ -37,7 +39,9 @@ CHECK_LIFE = 10 * MINUTE  # an order that waited longer for its turn needs a new
 
 @dataclass(frozen=True)
 class _RateLimit:
-    """A token bucket that holds `orders` tokens, and refills steadily within `period`."""
+    """A rate limit of Let's Encrypt, as a token bucket that holds `orders` tokens and refills steadily within `period`.
+
+    Each order for which `counts` is true takes a token. Certificates with the same `group` share one bucket."""
 
     orders: int
     period: float
@@ -47,7 +51,7 @@ class _RateLimit:
     delays_renewals: bool = True
 
 
-# Those of Let's Encrypt. Other authorities state theirs in refusals. An order with an unknown result counts as a success.
+# Other authorities state their limits when they refuse an order. An order with an unknown result is assumed to succeed.
 _RATE_LIMITS = (
     _RateLimit(300, 3 * HOUR, "orders in 3 hours", lambda o: not o.renewal, lambda _: "", delays_renewals=False),
     _RateLimit(5, HOUR, "failed orders of a domain in an hour", lambda o: o.failed, lambda c: c.id),
@@ -102,6 +106,7 @@ def due_domains(snapshot: Snapshot, checked: Mapping[str, float], busy: Collecti
 
 
 def _may_order_despite_failed_check(certificate: SiteCertificate, now: float) -> bool:
+    """Whether a certificate of an ACME authority is due for renewal, or at least one address of the domain has passed."""
     must_renew = certificate.issuer != INTERNAL and seconds_of(certificate.renew_at) <= now
     return must_renew or certificate.check.kind == DEAD_ADDRESS
 
@@ -116,6 +121,8 @@ def _is_renewal(certificate: SiteCertificate) -> bool:
 
 
 def record_check_result(certificate: SiteCertificate, result: AcmeResult, now: float) -> None:
+    """Writes the result of a domain's check into the certificate. If a problem is gone, a failed order is retried at
+    once."""
     certificate.registered_domain = result.registered_domain or certificate.registered_domain
     if result.HasField("problem"):
         _set_problem(certificate.check, result.problem, now)
@@ -130,7 +137,8 @@ def record_check_result(certificate: SiteCertificate, result: AcmeResult, now: f
 
 
 def begin_order(snapshot: Snapshot, certificate: SiteCertificate, now: float) -> bool:
-    """Records an order. Returns False, and records the delay instead, if the order would exceed a limit."""
+    """Records a new order in `certificate`. If that would exceed a rate limit, records the delay instead and returns
+    False."""
     order = SiteOrder(at=timestamp(now), renewal=_is_renewal(certificate))
     until, limit = _rate_limited_until(snapshot, certificate, order)
     if until > now:
@@ -145,6 +153,7 @@ def begin_order(snapshot: Snapshot, certificate: SiteCertificate, now: float) ->
 
 
 def _rate_limited_until(snapshot: Snapshot, certificate: SiteCertificate, order: SiteOrder) -> tuple[float, str]:
+    """Returns the time from which the rate limits of Let's Encrypt allow the order, and the limit that lasts longest."""
     held = [(0.0, "")]
     if certificate.wanted_issuer != LETS_ENCRYPT:
         return held[0]
@@ -206,7 +215,7 @@ def certificate_in_use(snapshot: Snapshot, domain: str) -> SiteCertificate | Non
 
 
 def renew_now(snapshot: Snapshot, domain: str, now: float) -> list[Change]:
-    """Asks for a new certificate for the domain.
+    """Returns the changes that make the domain's certificate due for renewal now.
 
     Raises FailedPrecondition, NotFound, and ResourceExhausted while a rate limit applies."""
     if is_on_standby(snapshot.cluster):

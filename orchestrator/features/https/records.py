@@ -1,7 +1,7 @@
 """The leader's task that keeps only healthy proxies in the DNS records of the names of `--proxy-dns`.
 
-It sends an HTTP request to each proxy, as a client would. A node's state would say less: its proxy also serves while
-its `swarmd` is down.
+It checks each proxy with an HTTP request, as a client would. The node's state would not be enough, because a proxy still
+serves while the node's `swarmd` is down.
 """
 
 import asyncio
@@ -38,7 +38,8 @@ type Results = Mapping[str, Sequence[bool]]  # of the last checks, by address
 def dns_names(snapshot: Snapshot) -> Sequence[str]:
     """Returns the names whose DNS records the swarm manages.
 
-    A restored swarm on standby manages none, because the records may lead to the original swarm."""
+    A swarm that was restored on a new host manages none until `swarm resume`, because the records may still lead to the
+    original swarm."""
     cluster = snapshot.cluster
     return () if cluster is None or is_on_standby(cluster) else cluster.spec.proxy.dns_names
 
@@ -68,7 +69,9 @@ async def is_healthy(address: str, port: int = PROXY_PORTS[0]) -> bool:
 
 @dataclass(eq=False)
 class RecordKeeper:
-    """Keeps the DNS records of `--proxy-dns` up to date. It writes to `problems` why the last update of a name failed."""
+    """Keeps the DNS records of `--proxy-dns` up to date.
+
+    `problems` gets an entry for each name whose last update has failed."""
 
     store: Store
     clock: Clock
@@ -104,6 +107,7 @@ class RecordKeeper:
                 known = current | {address for address in known if ip_address(address).version not in families}
 
     async def _check_proxies(self, before: Results) -> Results:
+        """Checks each proxy once. Returns the latest results for each address, including those from `before`."""
         snapshot = self.store.snapshot()
         if not dns_names(snapshot):
             return {}

@@ -1,4 +1,4 @@
-"""Describes the certificate of a route, for `route ls`, findings and metrics. Pure."""
+"""Describes the certificate of a route, for `route ls`, `status` and metrics. Pure."""
 
 from dataclasses import dataclass, replace
 
@@ -33,7 +33,8 @@ class CertificateState:
 
 
 def certificate_state(snapshot: Snapshot, route: Route, now: float) -> CertificateState:
-    """The state of a domain's certificate. `route` is the one that chooses the certificate of its domain."""
+    """Returns the state of a domain's certificate. Of the domain's routes, `route` must be the one that chooses the
+    certificate."""
     if route.certificate.name:
         return _state_from_secret(snapshot, route.domain, route.certificate, now)
     certificate = certificate_in_use(snapshot, route.domain)
@@ -41,7 +42,7 @@ def certificate_state(snapshot: Snapshot, route: Route, now: float) -> Certifica
 
 
 def certificate_states(snapshot: Snapshot, now: float) -> list[CertificateState]:
-    """One for each certificate that routes use, sorted by name."""
+    """Returns the state of each certificate that a route uses, sorted by name."""
     routes = certificate_routes(snapshot)
     states = {state.name: state for state in (certificate_state(snapshot, route, now) for route in routes.values())}
     return [states[name] for name in sorted(states)]
@@ -62,6 +63,8 @@ def _state_from_secret(snapshot: Snapshot, domain: str, reference: RouteSecret, 
 
 
 def _state_of_swarm_certificate(certificate: SiteCertificate, now: float) -> CertificateState:
+    """Returns the state of a certificate that the swarm signs or orders itself, with its problem and advice if it has
+    any."""
     name, expires_at = certificate.spec.name, seconds_of(certificate.expires_at)
     is_issued, left = certificate.issuer == certificate.wanted_issuer, expires_at - now
     found = CertificateState(

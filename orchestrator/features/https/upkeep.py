@@ -1,7 +1,8 @@
 """Decides which certificates must exist, and which of them the proxies get. Pure.
 
-Each domain starts with a certificate of the internal CA, so it works at once. `orders` replaces that one if the domain needs
-an ACME authority. A certificate that no route needs stays until it expires, because authorities limit new orders.
+Each domain starts with a certificate of the swarm's internal CA, so it works at once. If the domain needs an ACME
+authority, the module `orders` later replaces that certificate. A certificate that no route needs stays until it expires,
+because authorities limit new orders.
 """
 
 import hashlib
@@ -29,7 +30,9 @@ type Sign = Callable[[Iterable[str]], Mapping[str, Issued]]  # with the internal
 
 
 def upkeep(snapshot: Snapshot, directory: str, now: float, *, sign: Sign, ids: IdSource) -> list[Change]:
-    """Creates, renews and removes certificates as far as that needs no ACME authority."""
+    """Returns the changes that create, renew and remove certificates, as far as that needs no call to an ACME authority.
+
+    `directory` is the URL of the swarm's ACME authority, or empty."""
     table, wanted = snapshot.table(kinds.SITE_CERTIFICATE), wanted_issuers(snapshot, directory, now)
     issued = sign(
         [name for name, issuer in wanted.items() if _needs_signing_by_internal_ca(table.by_name(name), issuer, now)]
@@ -64,7 +67,8 @@ def _mark_in_use(certificate: SiteCertificate, issuer: str, settings_digest: str
 
 
 def _retire_certificate(stored: SiteCertificate, now: float) -> list[Change]:
-    """Marks a certificate that no route needs as unused. Removes it once it has expired, or at once if it was for a test."""
+    """Marks a certificate that no route needs as unused. Removes it once it has expired, or at once for a `.invalid`
+    domain."""
     if seconds_of(stored.expires_at) <= now or stored.spec.name.endswith(THROWAWAY_ENDING):
         return [Remove(kinds.SITE_CERTIFICATE, stored.id)]
     if not stored.in_use:
@@ -134,7 +138,7 @@ def acme_spec(snapshot: Snapshot) -> AcmeSpec:
 
 
 def dns_secret(snapshot: Snapshot) -> Secret | None:
-    """The newest version of the secret that names the DNS provider."""
+    """Returns the secret with the DNS provider's name and credentials (`--acme-dns-secret`), or None."""
     return snapshot.table(kinds.SECRET).by_name(acme_spec(snapshot).dns_secret)
 
 

@@ -1,4 +1,4 @@
-"""Writes the JSON that the receiver gets. docs/guides/observing.md#get-notified describes it. Pure."""
+"""Writes the JSON messages for the webhook. docs/guides/observing.md#get-notified describes them. Pure."""
 
 import json
 import re
@@ -42,7 +42,8 @@ def text_message(swarm: str, lines: Sequence[str], **more: Any) -> bytes:
 
 
 def for_receiver(url: str, message: bytes) -> bytes:
-    """The message in the form that the receiver takes. Google Chat refuses unknown fields, and Discord has its own."""
+    """Adapts the message to the chat service at `url`. Google Chat refuses unknown fields, and Discord has its own field
+    names."""
     parts, text = urlsplit(url), json.loads(message)["text"]
     fields: dict[str, Any]
     if parts.hostname == _GOOGLE_CHAT:

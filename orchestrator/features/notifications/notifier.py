@@ -1,4 +1,6 @@
-"""Runs the notifications. The leader reports problems; any manager can report that there is no leader.
+"""Sends the swarm's problems to webhooks. The leader reports problems; any manager can report that there is no leader.
+
+The *receiver* is the server at a webhook's URL, and a *finding* is a problem that `swarmctl status` shows.
 
 Notifications are reconciled, not queued. The store holds the problems that the receiver was notified of. A lasting
 difference from the current findings becomes the next message. So a new leader repeats nothing, a receiver that was down
@@ -48,7 +50,9 @@ Owner = types.Cluster | Team  # of a webhook
 
 @dataclass
 class _Receiver:
-    """What the leader remembers of one webhook. `team` is empty for that of the swarm."""
+    """The leader's state for one webhook: the problems that it has reported there, and when it may send again.
+
+    `team` is empty for the webhook of the whole swarm."""
 
     team: str
     url: str
@@ -109,7 +113,7 @@ class Notifier:
         return webhook.receiver(chosen)
 
     async def stop(self, team: str = "") -> None:
-        """Sends no notifications from now on. Raises NotFound."""
+        """Removes the webhook of the team, or of the swarm if `team` is empty. Raises NotFound."""
         await self.transactions.update(lambda snapshot: _set_notifications(_webhook_owner(snapshot, team), None))
 
     # ---------------------------------------------------------------------------------------------- on the leader
@@ -224,7 +228,7 @@ def _webhook_owner(snapshot: Snapshot, team: str) -> Owner:
 
 
 def _owners_with_webhooks(snapshot: Snapshot) -> dict[str, Owner]:
-    """The teams that have a webhook, by name. The swarm has the empty name."""
+    """Returns the teams that have a webhook by name, and the cluster under the empty name if it has one."""
     if snapshot.cluster is None or is_on_standby(snapshot.cluster):
         return {}
     owners: dict[str, Owner] = {"": snapshot.cluster, **{team.spec.name: team for team in snapshot.teams}}

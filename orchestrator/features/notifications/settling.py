@@ -1,4 +1,8 @@
-"""Debounces problems: decides which changes the receiver is notified of. Pure."""
+"""Decides which problems are reported to a webhook. Pure.
+
+A problem must last for a while before it is reported, and stay away for a while before it is reported as resolved. A
+*finding* is a current problem, and a *notice* is one that the webhook was told of.
+"""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -36,9 +40,10 @@ class Debouncer:
     _since: dict[Key, float] = field(default_factory=dict)
 
     def changes(self, found: Mapping[Key, Finding], known: Mapping[Key, Notice], now: float) -> SettledChanges:
-        """The problems that have appeared or ended for long enough.
+        """Returns the problems that are new or resolved, once one of them has been so for `DEBOUNCE_DELAY`.
 
-        `now` is a monotonic time. Newer differences are batched with the first one that has lasted long enough."""
+        The others are included if they have lasted half as long, so that one incident makes one message. `found` has the
+        current problems, and `known` the reported ones. `now` is a monotonic time."""
         loops = {key for key, finding in found.items() if finding.kind == "crashing"}  # these have lasted already
         self._since = {
             key: self._since.get(key, now - DEBOUNCE_DELAY / 2 if key in loops else now)

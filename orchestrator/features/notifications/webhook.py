@@ -14,7 +14,7 @@ MAX_URL = 2000  # characters
 
 
 def check_url(url: str) -> None:
-    """Raises InvalidArgument unless notifications can be sent to the URL. The message does not repeat it."""
+    """Raises InvalidArgument unless the URL is valid for a webhook. The error never quotes the URL, which may be secret."""
     wrong = InvalidArgument("the URL for notifications must be http://HOST[:PORT]/PATH or https://…")
     try:
         parts = urlsplit(url)

@@ -1,7 +1,7 @@
-"""Chooses the routes to which a rehearsal sends HTTP requests after it starts a version, and judges the answers. Pure.
+"""Chooses the routes that a rehearsal probes with HTTP requests after it starts a version, and judges the answers. Pure.
 
-A route must answer, and its status must be no worse than in production or before the update. The route has until its
-service's start timeout to do so.
+A *rehearsal* tries a release and its rollback on a clone of the stack, in stages. A route must answer, and its HTTP status
+must be no worse than in production or before the update. The route has until its service's start timeout to do so.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -28,7 +28,9 @@ from orchestrator.features.delivery.releases.contents import service_named
 from orchestrator.stacks.isolation import own_name
 from orchestrator.stacks.states import has_served, is_finished
 
-RECONNECT_TIMEOUT = 15.0  # seconds after a stage has served, in which an older task may find its database again
+RECONNECT_TIMEOUT = (
+    15.0  # seconds after a stage's release has succeeded, for older tasks to reconnect to their database
+)
 
 _GOOD, _CLIENT_ERROR, _SERVER_ERROR, _SILENT = 3, 4, 5, 6
 _IN_PRODUCTION = " in production"  # follows the route in a question to the original
@@ -43,6 +45,8 @@ class RouteQuestion(NamedTuple):
 
 
 class RouteVerdict(NamedTuple):
+    """Says whether a route of the clone answers acceptably, or that a service of the clone has not converged."""
+
     route: str  # empty if it is about a service
     status: int  # 0: no answer
     text: str
@@ -52,7 +56,9 @@ class RouteVerdict(NamedTuple):
 
 
 def routes_of(specs: Iterable[types.ServiceSpec]) -> dict[str, tuple[types.ServiceSpec, types.RouteCheck]]:
-    """The routes that lead to tasks, by host and path, each with its spec and its check. A later spec wins."""
+    """Maps the host and path of each route that leads to tasks to its service's spec and its HTTP check.
+
+    If two specs have the same route, the later one wins."""
     found = {}
     for spec in specs:
         for route in spec.routes:
@@ -132,6 +138,9 @@ def judge_unready_services(snapshot: Snapshot, rehearsal: Release, now: float) -
 
 
 def _worst_allowed_rank(state: Rehearsal, production: int, before: int) -> int:
+    """Returns the worst `_status_rank` with which a route passes, given its statuses in production and before the update.
+
+    A server error passes only if production has one too, or in the rollback if the route had one before the update."""
     if state.stage == Rehearsal.STAGE_ROLLBACK:
         return _status_rank(before)  # only what the migration broke counts
     is_excused = _status_rank(production) == _SERVER_ERROR and not state.spec.from_backups
@@ -139,7 +148,8 @@ def _worst_allowed_rank(state: Rehearsal, production: int, before: int) -> int:
 
 
 def record_answers(state: Rehearsal, judged: Iterable[RouteVerdict]) -> None:
-    """Records in `state` how each route answers before the update, and which failed routes succeed after the rollback.
+    """Records in `state` the HTTP status of each route before the update, and which of the failed routes succeed after the
+    rollback.
 
     If a route succeeds then, the rollback works for it. Its failure had another cause, such as a network outage."""
     statuses = {each.route: each.status for each in judged}
@@ -151,9 +161,9 @@ def record_answers(state: Rehearsal, judged: Iterable[RouteVerdict]) -> None:
 
 
 def broken_routes(state: Rehearsal) -> list[str]:
-    """Returns the routes that failed before the update and have not recovered.
+    """Returns the routes that already failed on the clone before the update, and have not recovered.
 
-    They cannot show whether a rollback works."""
+    These routes cannot show whether a rollback works."""
     failed = {route for route, status in state.answers.items() if _status_rank(status) >= _SERVER_ERROR}
     return sorted(failed.difference(state.recovered_routes))
 

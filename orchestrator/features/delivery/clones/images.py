@@ -41,9 +41,9 @@ def record_built_images(
 
 
 def next_image_removals(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]:
-    """The next transaction that removes the stack's images from the swarm.
+    """Returns the next transaction that removes the stack's images from the managers' image catalog.
 
-    The swarm must forget an image before the nodes do, or its holders would fetch it again."""
+    The catalog must lose an image before the nodes remove it, or they would fetch it again."""
     for name in filter(swarm_name, stack.images):
         with suppress(InUse, NotFound):
             return unpublish(snapshot, name, force=False)

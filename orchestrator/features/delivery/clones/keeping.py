@@ -1,6 +1,10 @@
 """The leader's loop for clones: it fills their volumes, advances rehearsals, and removes expired stacks and finished
 clones.
 
+A *clone* is an isolated stack that starts with the data of another stack. Its volumes are *filled* once that data is copied
+or restored into them. A *rehearsal* tries a release on a clone. A clone is *abandoned* if it must be removed early, because
+its data could not be copied or production needs the disk space.
+
 Each job takes one step from the stored state, and may be repeated. So a new leader needs nothing from the old one.
 """
 
@@ -108,7 +112,8 @@ class CloneKeeper:
             )
 
     async def _run_step(self, id_: str, step: Callable[[str], Awaitable[None]]) -> None:
-        """Takes a step, and returns when the next one may be due. The supervisor reports unexpected errors."""
+        """Runs `step` for a stack or rehearsal, and retries it after a SwarmError. Then waits until the next step may be
+        due."""
         report = partial(log.info, "a step for the stack or rehearsal %s is repeated: %s", id_)
         backoff = replace(NODE_RETRIES, attempts=None)
         with self.runner.store.changes(kinds.STACK, kinds.RELEASE, kinds.SERVICE, kinds.NODE) as watch:
@@ -250,6 +255,11 @@ class CloneKeeper:
         await self._change_stack(stack_id, abandon)
 
     async def _continue_removal(self, stack_id: str) -> None:
+        """Takes the next step in the removal of a clone or an expired stack.
+
+        Its objects go first, then its volumes and images on the nodes, and its own record last. Raises Unavailable while a
+        node that may have its data is down."""
+
         def step(snapshot: Snapshot, stack: stacks.Stack) -> Commits:
             if not removal.is_due_for_removal(snapshot, stack, self._now()):
                 return []  # a deployment has renewed it
@@ -296,6 +306,8 @@ class CloneKeeper:
         return self.runner.clock.wall()
 
     async def _change_stack(self, stack_id: str, decide: Callable[[Snapshot, stacks.Stack], Commits]) -> bool:
+        """Commits what `decide` returns for the stack, unless the stack is gone. Returns whether anything was written."""
+
         def if_stored(snapshot: Snapshot) -> Commits:
             stack = snapshot.table(kinds.STACK).get(stack_id)
             return [] if stack is None else decide(snapshot, stack)
@@ -348,6 +360,8 @@ def _mark_volumes_filled(snapshot: Snapshot, stack: stacks.Stack, *, lines: list
 
 
 def _mark_clone_abandoned(snapshot: Snapshot, stack: stacks.Stack, *, error: SwarmError, now: float) -> Commits:
+    """Returns the transaction that records `error` in the clone, fails its running releases, and lets it expire in a few
+    seconds."""
     changed = copy_of(stack)
     changed.copy.error = str(error)
     changed.expires_at.CopyFrom(timestamp(now + KEPT_AFTER_FAILURE))

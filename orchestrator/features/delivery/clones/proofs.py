@@ -1,8 +1,8 @@
-"""Checks that a rehearsal from backups has really restored the data of each database. Pure.
+"""Checks that a test of a stack's backups has really restored the data of each database. Pure.
 
-Either all volumes of a database have backups, or its command `x-clone.restore` fills them. These commands run before
-the clone has any service, and only they may connect outside. So a restored database cannot reach production's
-archive.
+The test, a *rehearsal from backups*, restores them into a clone of the stack. Either all volumes of a database have
+backups, or its command `x-clone.restore` fills them. These commands run before the clone has any service, and only they may
+connect outside. So a restored database cannot write to the backup archive of production.
 """
 
 from collections.abc import Iterator, Sequence
@@ -23,7 +23,9 @@ NOT_PROVED = "the backups are not proved"
 
 
 def check_restorable(snapshot: Snapshot, clone: StackCopy, specs: Sequence[types.ServiceSpec]) -> None:
-    """Raises SwarmError if a database among the original's `specs` would start empty."""
+    """Raises SwarmError if nothing can be restored, or if a database would start empty in the clone.
+
+    `specs` are the services of the stack that is cloned."""
     if not clone.volumes and not any(spec.clone.restore.args for spec in specs):
         raise FailedPrecondition(f'no volume of stack "{clone.source}" has backups; give it `x-backups`')
     for spec in specs:
@@ -58,7 +60,9 @@ def volumes_filled_by_jobs(snapshot: Snapshot, name: str) -> Iterator[StackCopy.
 
 
 def check_volumes_used(snapshot: Snapshot, clone: StackCopy) -> None:
-    """Raises FailedPrecondition if the tasks of a restored volume all got an empty one on another node."""
+    """Raises FailedPrecondition if a volume was restored on one node, but all tasks that mount it run on other nodes.
+
+    Those tasks have an empty volume, so they would not test the backup."""
     used = tasks_using(snapshot)
     for volume in clone.volumes:
         if (volume.node_id, volume.name) not in used and any(name == volume.name for _, name in used):

@@ -1,7 +1,8 @@
 """Decides the steps of a rehearsal, which tries a release and its rollback on a clone of the stack. Pure.
 
-The clone goes through the `stages`. A stage passes if its tasks come up and stay up, and its routes give the right
-`answers`. The transaction that ends a rehearsal also updates its deployment request. `removal` then removes the
+The clone goes through stages: it starts the previous release, updates to the new one, and rolls back. A stage passes if its
+tasks come up and stay up, and its routes answer with acceptable HTTP statuses. A rehearsal is stored as a `Release` with
+the field `rehearsal`. The transaction that ends a rehearsal also updates its deployment request. `removal` then removes the
 clone.
 """
 
@@ -46,7 +47,7 @@ PLACEMENT_TIMEOUT = 60.0  # seconds for which a task may fit no node
 MAX_REASONS = 3  # a route may answer in turn with several statuses; each of them is reported once
 MAX_DURATION = 6 * 3600.0  # seconds
 
-# Gets a rehearsal that has taken its last stage, and stores it with what follows: see `delivery.requests.approval`.
+# Stores a rehearsal that has finished its last stage, and begins its release or waits for approval.
 type Conclude = Callable[[Snapshot, Release, float, IdSource], Commits]
 
 _ADVICE_FOR_NEW_STATUS = "; if that status is intended, set `x-route-check: false`"
@@ -116,7 +117,7 @@ def describe_progress(snapshot: Snapshot, rehearsal: Release, now: float) -> str
 
 
 def is_scheduled_rehearsal_due(snapshot: Snapshot, stack: stacks.Stack, now: float) -> bool:
-    """Whether a scheduled rehearsal should begin."""
+    """Whether it is time for the scheduled test of the stack's backups, and no earlier one is still running."""
     if not stack.scheduled.cron or stack.removing or is_on_standby(snapshot.cluster):
         return False
     if any(
@@ -133,7 +134,7 @@ def next_scheduled_time(stack: stacks.Stack) -> float | None:
 
 
 def begin_scheduled(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSource) -> Commits:
-    """Begins the stack's scheduled rehearsal. One that cannot begin is recorded as failed."""
+    """Begins the scheduled rehearsal that tests the stack's backups. If it cannot begin, it is recorded as failed."""
     name, changed = stack.spec.name, copy_of(stack)
     changed.scheduled.since.CopyFrom(timestamp(now))
     state = Rehearsal(spec=stack.scheduled.spec)
@@ -168,7 +169,7 @@ def advance(
 
 
 def give_up(snapshot: Snapshot, id_: str, error: Exception) -> Commits:
-    """Ends a rehearsal whose step keeps raising this error."""
+    """Returns the transaction that fails a rehearsal, because each attempt at its next step raises `error`."""
     running = [copy_of(each) for each in snapshot.releases.running_rehearsals() if each.id == id_]
     for rehearsal in running:
         candidates.fail(rehearsal, InternalError(f"the managers cannot continue the rehearsal: {error}"))
@@ -178,6 +179,10 @@ def give_up(snapshot: Snapshot, id_: str, error: Exception) -> Commits:
 def _judge_current_stage(
     snapshot: Snapshot, rehearsal: Release, answers: Mapping[str, int], now: float, ids: IdSource
 ) -> Commits:
+    """Records the result of the current stage in `rehearsal` once it has one, and returns the transactions that begin the
+    next.
+
+    Raises SwarmError if the rehearsal has failed."""
     state, release = rehearsal.rehearsal, stages.awaited_release(snapshot, rehearsal)
     volumes = stack_named(snapshot, state.copy).copy.volumes
     if not is_finished(release) or any(silence_deadline(snapshot.nodes.get(each.node_id), now) for each in volumes):
@@ -245,6 +250,7 @@ def _end_restore_stage(snapshot: Snapshot, rehearsal: Release, now: float, ids: 
 
 
 def _begin_next_stage(snapshot: Snapshot, rehearsal: Release, now: float, ids: IdSource) -> Commits:
+    """Returns the transactions that begin the next stage. After the last stage, marks the rehearsal as passed instead."""
     state = rehearsal.rehearsal
     if stage := stages.next_stage(snapshot, rehearsal):
         state.stage = stage

@@ -1,4 +1,8 @@
-"""Decides when a clone or an expired stack is removed, and the steps of that removal. Pure."""
+"""Decides when a clone or an expired stack is removed, and the steps of that removal. Pure.
+
+A *clone* is an isolated stack that starts with the data of another stack. The clone of a rehearsal, which tries a release,
+is removed when that rehearsal ends.
+"""
 
 import re
 
@@ -42,7 +46,7 @@ def is_node_lost(node: Node | None, now: float) -> bool:
 def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmError | None:
     """Returns the error for which a clone must be removed early, or None.
 
-    Either a node is lost before the clone's volumes are filled, or production needs the disk space."""
+    Either a node was lost before the clone's data was copied, or production needs the disk space."""
     clone = stack.copy
     if not clone.source or clone.error:
         return None
@@ -73,6 +77,7 @@ def next_changes(snapshot: Snapshot, stack: stacks.Stack, now: float, ids: IdSou
 
 
 def has_only_volumes(snapshot: Snapshot, stack: stacks.Stack) -> bool:
+    """Whether the stack is being removed, and its services, networks, secrets and configs are gone."""
     return stack.removing and not removals(Stack(stack.spec.name), current_objects(snapshot))
 
 
@@ -80,8 +85,8 @@ def owns_volume(stack: stacks.Stack, spec: VolumeSpec) -> bool:
     """Whether the volume belongs to the stack, and so is removed with it.
 
     For a clone, the prefix `STACK_` decides, because no other stack may use that prefix. For other stacks, the volume's
-    stack label decides. Copies, moved volumes and superseded contents have no labels on their nodes, so their names are
-    compared with those that the stack has recorded."""
+    stack label decides. Replicas of a volume, moved volumes, and the old files that a restore or failover has replaced have
+    no labels on their nodes. So their names are compared with those that the stack has recorded."""
     name = stack.spec.name
     if not spec.name.startswith(f"{name}_"):
         return False
@@ -117,5 +122,5 @@ def down_nodes_with_data(snapshot: Snapshot, stack: stacks.Stack) -> list[Node]:
 
 
 def remove_volume_declarations(snapshot: Snapshot, stack: stacks.Stack) -> list[Change]:
-    """The changes that remove the declarations of the stack's volumes, so that nodes stop making copies."""
+    """Returns the changes that remove the managers' records of the stack's volumes, so that nodes stop replicating them."""
     return [Remove(kinds.VOLUME, each.id) for each in snapshot.table(kinds.VOLUME) if owns_volume(stack, each.spec)]

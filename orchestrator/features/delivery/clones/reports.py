@@ -1,4 +1,7 @@
-"""Writes the lines of a rehearsal's report: what the rehearsal has tried, and what it has not. Pure."""
+"""Writes the lines of a rehearsal's report: what the rehearsal has tried, and what it has not. Pure.
+
+A *rehearsal* tries a release and its rollback on a clone of the stack, in stages.
+"""
 
 from collections.abc import Iterable, Iterator
 

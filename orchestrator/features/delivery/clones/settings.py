@@ -1,4 +1,8 @@
-"""Checks and stores the options of a deployment for clones, expiry and rehearsals. Pure."""
+"""Checks and stores the options of a deployment for clones, expiry and rehearsals. Pure.
+
+A *clone* (`--data-from`) is an isolated stack that starts with the data of another stack. A stack with `--expires` is
+removed after that time. A *rehearsal* (`--rehearse`) tries a release on a clone before production gets it.
+"""
 
 import posixpath
 from collections.abc import Iterator, Sequence
@@ -182,10 +186,10 @@ def _check_egress(snapshot: Snapshot, name: str, destinations: Sequence[str]) ->
 
 
 def _with_full_volume_names(stack: Stack) -> Stack:
-    """Returns a copy of the stack in which the volume for each `./path` mount is named with the whole stack name, as in
-    a clone.
+    """Returns a copy of the stack in which the volume for each `./path` mount begins with the whole stack name.
 
-    By default, the name of that volume has only the start of a long stack name."""
+    By default, a long stack name is shortened in that volume's name. But a stack that expires finds its volumes by the
+    prefix."""
     stack = deepcopy(stack)
     containers = [each for spec in stack.services for each in containers_of(spec.task)]
     for container in containers:
@@ -214,7 +218,8 @@ def _check_writes_only_own_volumes(stack: Stack) -> None:
 def _check_no_shared_host_storage(snapshot: Snapshot, stack: Stack) -> None:
     """Raises FailedPrecondition if the stack writes to a host path or network share of another stack.
 
-    A preview is deployed from the same Compose files as production, so it names production's host paths and shares."""
+    A stack that expires is often deployed from production's Compose files, so it names production's host paths and
+    shares."""
     others = (each.spec for each in snapshot.services if not each.spec.name.startswith(f"{stack.name}_"))
     taken = {place for spec in others for place, _ in _writable_external_storage(spec)}
     for spec in stack.services:

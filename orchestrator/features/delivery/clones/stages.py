@@ -1,7 +1,9 @@
-"""The stages of a rehearsal. Each is one ordinary release of its clone. Pure.
+"""The stages of a rehearsal, which tries a release on a clone of the stack. Pure.
+
+Each stage is one ordinary release of the clone. A *check* is a command that the user has given to test the release.
 
 RESTORE          from backups: the commands `x-clone.restore` run
-PREVIOUS         the release that served last starts. Its jobs run only on backups, which may predate a migration
+PREVIOUS         the last successful release starts. Its jobs run only on backups, which may predate a migration
 PREVIOUS_CHECK   new checks run. If this release lacks their commands, they cannot judge the rollback
 NEW              the new release updates the clone, with its migrations
 CHECK            the checks run
@@ -66,6 +68,10 @@ def only_proves_backups(state: Rehearsal) -> bool:
 
 
 def next_stage(snapshot: Snapshot, rehearsal: Release) -> Stage | None:
+    """Returns the stage that follows the current one, or None after the last.
+
+    A stage without commands to run is skipped. So are the stages that test the rollback, if the previous release does not
+    work."""
     state, order = rehearsal.rehearsal, list(TITLES)
     first = _release_with_number(snapshot, state.copy, state.first or 1)
     has_worked = has_ever_served(first) and has_served(previous_release(snapshot, rehearsal))
@@ -80,6 +86,8 @@ def next_stage(snapshot: Snapshot, rehearsal: Release) -> Stage | None:
 
 
 def checks_of(spec: stacks.RehearsalSpec) -> dict[str, list[str]]:
+    """Returns the command of each check, by the short name of its service. `--rehearse-check` replaces those of the
+    files."""
     if spec.check_service:
         return {spec.check_service: list(spec.check_command)}
     return {check.service: list(check.command) for check in spec.checks}
@@ -225,10 +233,12 @@ def _registry_logins(snapshot: Snapshot, rehearsal: Release, original: str, name
 
 
 def awaited_release(snapshot: Snapshot, rehearsal: Release) -> Release:
+    """Returns the clone's release for the current stage. Empty if it is gone."""
     return _release_with_number(snapshot, rehearsal.rehearsal.copy, rehearsal.rehearsal.awaited)
 
 
 def previous_release(snapshot: Snapshot, rehearsal: Release) -> Release:
+    """Returns the production release with which the clone starts, and to which it rolls back. Empty if it is gone."""
     return _release_with_number(snapshot, rehearsal.stack, rehearsal.rehearsal.previous)
 
 
@@ -237,7 +247,7 @@ def previous_specs(snapshot: Snapshot, rehearsal: Release) -> Sequence[types.Ser
 
 
 def new_specs(snapshot: Snapshot, rehearsal: Release) -> Sequence[types.ServiceSpec]:
-    """The specs after the release, including those that the new files leave as they are."""
+    """Returns the specs of all services after the rehearsed release, including those that the release leaves unchanged."""
     named = {spec.name for spec in rehearsal.contents.services}
     staying = [spec for spec in previous_specs(snapshot, rehearsal) if not rehearsal.pruning and spec.name not in named]
     return [*staying, *rehearsal.contents.services]

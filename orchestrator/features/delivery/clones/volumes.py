@@ -1,4 +1,7 @@
-"""Plans which volumes of the original stack a new clone gets, and on which nodes. Pure."""
+"""Plans which volumes a new clone gets, and on which nodes. Pure.
+
+A *clone* is an isolated stack that starts with the data of another stack, its *original*.
+"""
 
 import re
 from collections import Counter, defaultdict
@@ -29,9 +32,9 @@ from orchestrator.stacks.model import KINDS
 
 
 def check_unused_name(snapshot: Snapshot, name: str) -> None:
-    """Raises AlreadyExists if the stack's name is in use.
+    """Raises AlreadyExists if any object or release already belongs to a stack with this name.
 
-    Removing a clone or an expired stack removes all objects named `NAME_…`."""
+    Removing a clone or an expired stack removes all objects named `NAME_…`, so it would take those with it."""
     current = current_objects(snapshot)
     taken = [
         f"{kind} {each.spec.name}"
@@ -115,23 +118,23 @@ def _original_volumes(
         own(each): each for each, users in services_using(snapshot).items() if users & names and "{{" not in each
     }
     for service_name, service in originals.items():
-        forms = [spec for spec in specs if spec.name == service_name]
-        if forms and not clone.from_backups:
-            sources |= {own(lost): other for lost, other in _substitute_volumes(snapshot, service, forms)}
+        clone_specs = [spec for spec in specs if spec.name == service_name]
+        if clone_specs and not clone.from_backups:
+            sources |= {own(lost): other for lost, other in _substitute_volumes(snapshot, service, clone_specs)}
     return sources
 
 
 def _substitute_volumes(
-    snapshot: Snapshot, service: types.Service, forms: Sequence[types.ServiceSpec]
+    snapshot: Snapshot, service: types.Service, clone_specs: Sequence[types.ServiceSpec]
 ) -> Iterator[tuple[str, str]]:
-    """Yields pairs of volume names: a volume of a replica that is not ready, and the volume to copy in its place.
+    """Yields pairs of volume names: the volume of a replica that is not ready, and the volume to copy in its place.
 
-    If the clone has fewer replicas than the original, a ready replica that the clone does not need supplies the
-    substitute."""
-    slots, ready = set(range(1, max(map(most_replicas, forms)) + 1)), set()
+    If the clone has fewer replicas than the original, a ready replica that the clone does not need supplies the substitute.
+    `clone_specs` are the versions of the service that the clone will run."""
+    slots, ready = set(range(1, max(map(most_replicas, clone_specs)) + 1)), set()
     for task in filter(is_serving, snapshot.tasks.of_service(service.id)):
         node = snapshot.nodes.get(task.node_id)
-        if node is not None and not any(_reasons_node_cannot_run_clone(snapshot, node, forms)):
+        if node is not None and not any(_reasons_node_cannot_run_clone(snapshot, node, clone_specs)):
             ready.add(task.slot)
     for lost, spare in zip(sorted(slots - ready), sorted(ready - slots), strict=False):
         for mount in volume_mounts(service.spec.task):
@@ -171,9 +174,9 @@ def _match_original_volume(name: str, clone: StackCopy, own: str, volumes: Seque
 
 
 def _nodes_to_copy_on(snapshot: Snapshot, volume: str, mounting: Sequence[types.ServiceSpec]) -> list[types.Node]:
-    """The nodes whose volume of this name the clone copies.
+    """Returns the nodes on which the original's volume is copied for the clone. `mounting` are the services that mount it.
 
-    If several nodes have a volume of this name, the clone needs no more of them than it has tasks."""
+    Several nodes may each have their own volume of this name. The clone then needs no more of them than it has tasks."""
     nodes = sorted(
         holders_of(snapshot, volume),
         key=lambda node: (any(_reasons_node_cannot_run_clone(snapshot, node, mounting)), node.id),

@@ -1,4 +1,7 @@
-"""Begins a release: a deployment or a rollback."""
+"""Begins a release, which is a numbered state of a whole stack, for a deployment or a rollback. Pure.
+
+It first tries the release in a dry run, so that a release that would be refused is never stored.
+"""
 
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -107,7 +110,7 @@ def _with_failed_jobs_rerun(snapshot: Snapshot, stack: Stack) -> Stack:
 def _with_hooks(history: ReleaseHistory, stack: Stack, options: ReleaseOptions, now: float) -> Stack:
     """Returns a copy of `stack` with its Helm hooks prepared for this deployment.
 
-    A deployment that replaces no tasks runs no hooks, and leaves their order as it is."""
+    A deployment that replaces no tasks runs no hooks, and keeps the current start order of the services."""
     snapshot, same = history.snapshot, deepcopy(stack)
     keep_order(same, current_objects(snapshot))
     trial = _dry_run_release(snapshot, same, options.new_release(), now, history.ids)
@@ -123,7 +126,8 @@ class _DryRun(NamedTuple):
 
 
 def _dry_run_release(snapshot: Snapshot, stack: Stack, release: Release, now: float, ids: IdSource) -> _DryRun:
-    """Plans the release and tries its steps on a draft, without committing them. Raises what the steps would raise."""
+    """Plans the release and applies its steps to a copy of the state. Raises the errors that the real release would
+    meet."""
     planned = plan(stack, current_objects(snapshot), prune=bool(release.pruning))
     closing = "Nothing was rolled back." if release.source else NOTHING_DEPLOYED
     refuse(planned.refusals, closing)
@@ -146,6 +150,7 @@ def _check_volumes_of_replicas(snapshot: Snapshot, stack: Stack, trial: _DryRun)
 
 
 def _repeats_last_release(history: ReleaseHistory, trial: Draft, stack: Stack) -> bool:
+    """Whether the deployment would change nothing and the last release has not failed, so that no new release is needed."""
     last = history.last
     if has_failed(last) or last.state == stacks.RELEASE_STATE_PENDING:
         return False

@@ -1,6 +1,7 @@
 """Adds and ends the records of rehearsals. Pure.
 
-A record is a `Release` that holds the files of a deployment while it is rehearsed or waits for approval.
+A *rehearsal* tries a release on a clone of the stack. Its *record* is a `Release` that holds the files of the deployment
+meanwhile. A deployment that waits for approval gets the same kind of record.
 """
 
 from swarm.basics.errors import Conflict, SwarmError
@@ -25,6 +26,7 @@ def new_rehearsal_record(snapshot: Snapshot, name: str, options: ReleaseOptions,
 
 
 def add_rehearsal_record(snapshot: Snapshot, rehearsal: Release) -> list[Change]:
+    """Returns the changes that store the record, and remove the oldest finished ones of its stack."""
     earlier = snapshot.releases.rehearsals_of(rehearsal.stack)
     finished = [each for each in earlier if has_outcome(each) and not is_waiting(each)]
     scheduled = [each for each in finished if each.rehearsal.is_scheduled][-1:]
@@ -35,7 +37,7 @@ def add_rehearsal_record(snapshot: Snapshot, rehearsal: Release) -> list[Change]
 
 
 def options_of(rehearsal: Release) -> ReleaseOptions:
-    """Returns the release options that the rehearsal's request has asked for."""
+    """Returns the options for the real release that follows the rehearsal, as the user gave them."""
     return ReleaseOptions(
         commit=rehearsal.commit,
         logins=rehearsal.logins,
@@ -49,6 +51,8 @@ def options_of(rehearsal: Release) -> ReleaseOptions:
 
 
 def fail(rehearsal: Release, error: SwarmError) -> None:
+    """Ends the rehearsal as failed, or as superseded for a Conflict. Only its report is kept, without the deployment's
+    files."""
     is_superseded = isinstance(error, Conflict)
     end(rehearsal, stacks.RELEASE_STATE_SUPERSEDED if is_superseded else stacks.RELEASE_STATE_FAILED, error)
     shrink(rehearsal)

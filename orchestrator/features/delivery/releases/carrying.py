@@ -1,4 +1,4 @@
-"""Carries out releases on the leader, each in a task of its own. So the errors of one release delay no other."""
+"""Carries out releases on the leader. Each has its own asyncio task, so the errors of one release delay no other."""
 
 import asyncio
 import logging
@@ -118,7 +118,8 @@ class ReleaseRunner:
             await self.transactions.commit(changes, request_id=request_id if changes is commits[-1] else "")
 
     async def reap(self) -> None:
-        """Removes unused release files and empty stacks. Runs until cancelled."""
+        """Removes the stored secrets and configs that no release uses, and the records of empty stacks. Runs until
+        cancelled."""
         watched = (kinds.RELEASE, kinds.RELEASE_FILE, kinds.SERVICE, kinds.NETWORK, kinds.SECRET, kinds.CONFIG)
         with self.store.changes(*watched) as watch:
             while True:

@@ -1,4 +1,4 @@
-"""Reads what a stack consists of: now, and in its releases."""
+"""Reads the services, networks, secrets and configs of a stack: those that exist now, and those stored in a release."""
 
 from collections.abc import Collection, Iterator, Mapping
 from copy import deepcopy
@@ -18,6 +18,8 @@ _RECORDED: tuple[Kind, ...] = ("service", "config", "secret", "network")  # a ro
 
 
 def current_objects(snapshot: Snapshot) -> CurrentObjects:
+    """Returns the networks, volumes, secrets, configs and services of the whole swarm, each only in its newest version."""
+
     def newest(kind: kinds.Kind[Any]) -> list[Any]:
         table = snapshot.table(kind)
         found = (obj for obj in table if not (kind.versioned and table.is_outdated(obj)))
@@ -56,9 +58,9 @@ def capture_stack(snapshot: Snapshot, name: str, *, without: Collection[str] = (
 
 
 def load_stack(snapshot: Snapshot, name: str, contents: StackContents) -> Stack:
-    """Builds a stack from `contents`, with the data of its stored files.
+    """Builds a stack from `contents`, and reads the data of its secrets and configs from the stored release files.
 
-    Raises NotFound if a request names a file that was not staged for this stack."""
+    Raises NotFound if one of those files is gone, or belongs to another stack."""
 
     def load(file_id: str) -> bytes:
         file = snapshot.get(kinds.RELEASE_FILE, file_id)
@@ -74,7 +76,7 @@ def stack_of(snapshot: Snapshot, release: Release) -> Stack:
 
 
 def differences(old: Stack, new: Stack, *, ignored: Collection[str] = ()) -> Iterator[str]:
-    """Yields the names of the objects that differ between two stacks, in the format of `Release.changes`.
+    """Yields the names of the objects that differ between two stacks, for example `web`, `+secret key` or `-config old`.
 
     `ignored` has the names of services to leave out."""
     old, new = deepcopy(old), deepcopy(new)
@@ -97,10 +99,9 @@ def drift(released: Stack, current: Stack) -> Iterator[str]:
 
 
 def source_drift(snapshot: Snapshot, source: Source) -> Iterator[str]:
-    """Yields the names of the objects that differ from the last commit of the Git source that was deployed
-    successfully.
+    """Yields the names of the objects that differ from the last successfully deployed commit of the stack's Git repository.
 
-    A difference is reported even if a later release has made it or recorded it."""
+    An object is reported even if a later release, such as a manual deployment, has changed it."""
     numbers = {each.release for each in source.status.deployments}
     served = [
         each for each in snapshot.releases.of_stack(source.spec.name) if each.number in numbers and has_served(each)

@@ -1,4 +1,4 @@
-"""Marks a successful release as failed if its tasks keep crashing in their first minutes, and as served again if they
+"""Marks a successful release as failed if its tasks keep crashing in their first minutes, and as successful again if they
 recover.
 
 These crashes cause no rollback: the deployment has ended, and the cause may lie outside of the release.
@@ -52,7 +52,7 @@ def reassess(history: ReleaseHistory, release: stacks.Release, now: float) -> No
 def _has_later_release_before_crash(history: ReleaseHistory, release: stacks.Release, service: Service) -> bool:
     """Whether a later release had changed the stack before the service first crashed.
 
-    That release may have broken the service's data."""
+    The later release may have broken the service's data, so `release` is not blamed for the crash."""
     tasks = (each for each in history.snapshot.tasks.of_service(service.id) if each.revision_id == service.revision_id)
     crashes = (seconds_of(each.status.recorded_at) for each in filter(has_crashed, tasks))
     first = min(at for at in crashes if at > seconds_of(release.meta.updated_at))

@@ -89,7 +89,7 @@ def former_writer(snapshot: Snapshot, old: types.ServiceSpec, new: types.Service
 
 
 def spec_that_last_opened_data(snapshot: Snapshot, service: types.Service) -> types.ServiceSpec | None:
-    """Returns the spec of the version that last opened a database's data, as far as the service itself knows.
+    """Returns the spec of the database version that last ran on the service's data, judged by the service's own revisions.
 
     Returns None if the service is not a database."""
     if not _is_database(snapshot, service):
@@ -140,10 +140,10 @@ def _services_released_with(snapshot: Snapshot, stack: str, name: str) -> set[st
 
 
 def is_opening_data(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
-    """Whether a new version of a database is still starting, so that it is too early to say if `stack` may replace it.
+    """Whether a new version of a database is still starting, and `stack` would replace it with another version.
 
-    `is_late` means that the release has waited past its timeout. Then only tasks whose process has started are
-    considered."""
+    A rollback must then wait, because the new version may be converting the data. `is_late` means that the release has
+    waited past its timeout. It then waits only for tasks whose process has started."""
     for service in services_of(snapshot, stack.name):
         if service.waiting or service.stopped or is_paused(service) or not _is_database(snapshot, service):
             continue
@@ -159,9 +159,9 @@ def is_opening_data(snapshot: Snapshot, stack: Stack, *, is_late: bool) -> bool:
 
 
 def keep_database_versions(snapshot: Snapshot, stack: Stack) -> dict[str, str]:
-    """Edits `stack` so that each database keeps the version that last opened its data.
+    """Edits the rollback's `stack` so that each database keeps the version that last ran on its data.
 
-    Returns a warning for each, by service name."""
+    An older version may be unable to read that data. Returns a warning for each such database, by service name."""
     warnings = {}
     for spec, opened in _database_downgrades(snapshot, stack):
         spec.CopyFrom(with_version(spec, opened))
@@ -221,8 +221,9 @@ def _database_downgrades(snapshot: Snapshot, stack: Stack) -> Iterator[tuple[typ
 
 
 def _has_only_added_files(snapshot: Snapshot, service: types.Service, earlier: types.ServiceSpec) -> bool:
-    """Whether a service without a declared role has only added to its data since the version `earlier`.
+    """Whether the service has only added files to its volumes since the version `earlier`, so that it can return to it.
 
-    False if no task has run, because then nothing shows what happened to the data."""
+    False for a service that is known to be a database or an application. Also false if no task has run, because then
+    nothing shows what happened to the data."""
     has_run = any(map(may_have_written, snapshot.tasks.of_service(service.id)))
     return has_run and role_of(snapshot, service).is_undeclared and has_only_added_since(snapshot, service, earlier)

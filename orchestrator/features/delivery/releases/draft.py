@@ -1,4 +1,8 @@
-"""The leader's `PlanTarget`: applies the steps of a release to a copy of the state, and collects them as one transaction."""
+"""Applies the steps of a release to a copy of the state, and collects their changes as one transaction. Pure.
+
+This copy is the *draft*. It implements `PlanTarget`, the interface through which a stack's plan creates, updates and
+removes objects.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
@@ -83,9 +87,9 @@ class Draft:
             self._check_transaction()
 
     def prune(self, stack: Stack) -> None:
-        """Removes the services that `stack` does not name, as many as fit into the transaction. Raises SwarmError.
+        """Removes the stack's services that `stack` no longer has, as many as fit into the transaction. Raises SwarmError.
 
-        Once those services are gone, a call removes the networks, secrets and configs that it can. That ends the
+        A later call, once those services are gone, removes the unused networks, secrets and configs, and ends the
         pruning."""
         current = current_objects(self.snapshot)
         try:
@@ -100,9 +104,10 @@ class Draft:
             self._check_transaction()
 
     def _check_transaction(self) -> None:
-        """Checks the draft's transaction. If that is refused, empties the draft and raises the error.
+        """Checks the draft's transaction against the rules of the swarm and the team. Empties the draft if it raises
+        SwarmError.
 
-        A trial does not check image signatures, because the images of a rollback are verified after its trial."""
+        A dry run does not check image signatures, because the images of a rollback are verified after its dry run."""
         teams = [self.release.team] if self.release.team else None
         try:
             check_transaction(self.base, self.changes, teams, has_signatures=not self.is_trial)
@@ -243,6 +248,9 @@ class Draft:
         )
 
     def _record_service_in_release(self, old: types.Service, new: types.Service, warnings: Sequence[str]) -> None:
+        """Updates the release's entry for a service that was just written, and adds the warnings about it.
+
+        `entry.decides` says that the outcome of the release depends on this service."""
         if new.spec.name not in self._entries:
             self._entries[new.spec.name] = self.release.services.add(name=new.spec.name)
         entry = self._entries[new.spec.name]
@@ -290,6 +298,7 @@ class Draft:
         return UNFINISHED_DEPLOY not in old.spec.task.placement.constraints and not is_broken(self.base, old, self.now)
 
     def _add_changes(self, changes: list[Change]) -> None:
+        """Adds the changes to the draft. Raises TransactionFull if they need a transaction of their own."""
         after = self.snapshot.with_changes(changes)
         size = self._size + sum(to_action(change).ByteSize() for change in changes)
         keys = set(map(key_of_change, changes))

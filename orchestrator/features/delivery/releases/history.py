@@ -1,6 +1,8 @@
 """The release history of one stack: adds and ends releases, and removes old ones.
 
-It also *adopts* the changes of other commands, such as `service update`: it records them as a release of their own.
+A *release* is a numbered state of the whole stack. It has *served*, or succeeded, once all its tasks came up and stayed up
+for their monitor period. The history also records the manual changes of commands such as `service update`, as a release
+with the source ADOPTED.
 """
 
 from collections.abc import Iterator, Sequence
@@ -58,7 +60,8 @@ type Commits = list[list[Change]]  # transactions in order; the state is valid a
 
 
 class ReleaseHistory:
-    """Collects changes of the stack's releases. Callers change only what `edit` and `add` return."""
+    """A working copy of one stack's releases. Callers change those that `edit` and `add` return, and store them with
+    `commits`."""
 
     def __init__(self, snapshot: Snapshot, name: str, ids: IdSource) -> None:
         self.snapshot, self.name, self.ids = snapshot, name, ids  # the snapshot also gets the new files
@@ -75,6 +78,7 @@ class ReleaseHistory:
 
     @property
     def releases_that_ran(self) -> list[Release]:
+        """The successful releases, and those that succeeded at first but whose tasks have kept crashing since."""
         return list(filter(has_ever_served, self.releases))
 
     @property
@@ -84,8 +88,8 @@ class ReleaseHistory:
     def find_one_way_release_since(self, target: Release) -> Release | None:
         """Returns the one-way release that a rollback to `target` would undo, or None.
 
-        A release is one-way if earlier versions failed on its migrated data. It is ignored once a rollback past it has
-        succeeded."""
+        A release is *one-way* if a rehearsal has shown that the version before it fails on its migrated data. It is ignored
+        once a rollback past it has succeeded."""
         found = None
         for each in self.releases:
             if each.one_way and each.services and each.number > target.number:
@@ -102,12 +106,12 @@ class ReleaseHistory:
         return self.releases[place]
 
     def last_successful_stack(self) -> Stack:
-        """Returns the stack of the last release that served (ran successfully). Empty if none has."""
+        """Returns the stack of the last successful release. Empty if none has succeeded."""
         return self.known_good_stack_of(self.successful_releases[-1]) if self.successful_releases else Stack(self.name)
 
     def last_stack_that_ran(self) -> Stack:
-        """Returns the stack of the last release that served, even if its tasks have kept crashing since. Empty if none
-        has served.
+        """Returns the stack of the last release that succeeded, even if its tasks have kept crashing since. Empty if there
+        is none.
 
         The volumes of a crashing release still have the newest data."""
         return self.known_good_stack_of(self.releases_that_ran[-1]) if self.releases_that_ran else Stack(self.name)
@@ -134,8 +138,8 @@ class ReleaseHistory:
     def add(self, release: Release, stack: Stack) -> Release:
         """Adds `release` as the last one, with `stack` as its contents.
 
-        It supersedes each unfinished release whose remaining services are all in `stack`. If it prunes and is not an
-        automatic rollback, it supersedes all unfinished releases."""
+        The new release supersedes an unfinished one if `stack` has all the services that the unfinished one still changes.
+        If the new release prunes and is not an automatic rollback, it supersedes all unfinished releases."""
         release.id, release.stack, release.state = self.ids(), self.name, stacks.RELEASE_STATE_PENDING
         release.number = self.last.number + 1 if self.releases else 1
         touched = {spec.name for spec in stack.services}
@@ -165,7 +169,10 @@ class ReleaseHistory:
         release.ClearField("logins")
 
     def record_manual_changes(self, now: float) -> None:
-        """Records the current state as a release if none describes it, so that a rollback can return to it."""
+        """Records the stack's current state as a release if commands such as `service update` have changed it.
+
+        A rollback can then return to that state. Nothing is recorded while a release is unfinished, or while the services
+        of a failed release are still broken."""
         if self.unfinished:
             return
         services = services_of(self.snapshot, self.name)
@@ -185,8 +192,8 @@ class ReleaseHistory:
     def commits(self, writes: Sequence[Change] = ()) -> Commits:
         """Returns the transactions that store `writes` and the edited releases, and remove old releases.
 
-        `writes` change the stack's objects. They stay in one transaction, and so do the releases.
-        Usually everything fits into one transaction."""
+        `writes` change the stack's objects. Usually everything fits into one transaction. If not, `writes` still share one
+        transaction, and all changes of releases share another."""
         deployed = [each for each in self.releases if each.one_way or (has_served(each) and not each.restores)]
         kept = [
             *self.releases[-KEPT_RELEASES:],
@@ -246,6 +253,8 @@ class ReleaseHistory:
                 yield Update(earlier)
 
     def set_contents(self, release: Release, stack: Stack) -> None:
+        """Stores `stack` in `release` with the list of its images. The data of secrets and configs goes into shared release
+        files."""
         ids = {file.data: file.id for file in reversed(self.snapshot.table(kinds.RELEASE_FILE).named(self.name))}
         new: list[Change] = []
 
@@ -265,6 +274,7 @@ class ReleaseHistory:
 
 
 def end(release: Release, state: stacks.ReleaseState.ValueType, error: SwarmError) -> None:
+    """Gives the release its final state and error. It then prunes nothing, and its registry logins are deleted."""
     release.state, release.error, release.error_kind = state, str(error)[:MAX_ERROR], error.kind
     release.ClearField("pruning")
     release.ClearField("logins")
@@ -291,7 +301,7 @@ def stack_changes(snapshot: Snapshot, name: str, stack: stacks.Stack, ids: IdSou
 
 
 def merge_into_commits(changes: Sequence[Change], commits: Commits) -> Commits:
-    """Merges `changes` into `commits`, which were decided after them.
+    """Adds `changes` to the transactions `commits`, which were decided on a state that already had those changes.
 
     The changes join the first transaction that writes one of their objects, or else the last one."""
     keys = set(map(key_of_change, changes))
@@ -305,7 +315,7 @@ def merge_into_commits(changes: Sequence[Change], commits: Commits) -> Commits:
 def forget_releases(snapshot: Snapshot, name: str) -> list[Change]:
     """Returns the changes that remove the stack's releases, their files and its rehearsals.
 
-    They also remove the stack's source, which would make new releases."""
+    They also stop following the stack's Git repository, which would make new releases."""
     parts: Sequence[kinds.Kind[Any]] = (kinds.RELEASE, kinds.RELEASE_FILE, kinds.SOURCE)
     return [
         *(Remove(kind, obj.id) for kind in parts for obj in snapshot.table(kind).named(name)),

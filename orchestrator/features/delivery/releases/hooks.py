@@ -55,9 +55,8 @@ def with_hooks(stack: Stack, event: str) -> Stack:
 
 
 def skip_hook_unless_due(snapshot: Snapshot, name: str, changes: list[Change], event: str, now: float) -> list[Change]:
-    """Returns `changes`, amended to skip the hook's run if that is not due.
-
-    `changes` write the hook with this name."""
+    """Takes the `changes` that write the Helm hook `name`, and amends them so that the hook does not run unless it is
+    due."""
     after = snapshot.with_changes(changes)
     (new,) = map(copy_of, after.services.named(name))
     if not replaces_tasks(snapshot, after, name) or _is_hook_due(new.spec, service_named(snapshot, name), event):
@@ -67,9 +66,9 @@ def skip_hook_unless_due(snapshot: Snapshot, name: str, changes: list[Change], e
 
 
 def _is_hook_due(spec: types.ServiceSpec, old: types.Service | None, event: str) -> bool:
-    """Whether the hook must run at this event.
+    """Whether the Helm hook must run at this event, which is "install" or "upgrade".
 
-    A hook that only installs is tried until it has completed, and never runs after that."""
+    A hook that runs only on install is tried again until it has completed, and never runs after that."""
     if old is None or _runs_at_event(spec, "upgrade"):
         return _runs_at_event(spec, event)
     run = last_run(old)

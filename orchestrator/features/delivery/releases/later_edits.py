@@ -1,7 +1,7 @@
 """Keeps the changes that commands such as `service update` have made since a release began.
 
-Neither that release nor its rollback overwrites them when it writes the services. The stored release stays as it was
-submitted. So the kept changes show as drift from the release, like any other manual change.
+Neither that release nor its rollback overwrites these *edits* when it writes the services. The stored release stays as it
+was submitted. So the stack then differs from its release, as it does after any other manual change.
 """
 
 from collections.abc import Iterator
@@ -76,8 +76,8 @@ class LaterEdits:
             yield f"release {self.release.number} keeps the newer content of {some_of(names, MAX_NAMED)}"
 
     def describe_conflicting_edit(self, before: Stack) -> str:
-        """Describes a later command that gave another value to a setting which the release changes. Empty if there is
-        none.
+        """Describes a later command that changed one of the same settings as the release, to another value. Empty if there
+        is none.
 
         `before` is the stack before the release."""
         for service in self._services:

@@ -1,7 +1,7 @@
-"""Describes the data that services would no longer see after a deployment, for releases that no user watches. Pure.
+"""Describes the data that services would no longer see after a deployment or rollback. Pure.
 
-A database without its files starts empty and looks healthy. So these releases stop in more cases than an interactive
-deployment does, which is checked by `volumes.emptying`.
+A database without its files starts empty and looks healthy. So Git pushes, image updates and rehearsals, which no user
+watches, stop in more cases than an interactive deployment does. `volumes.emptying` checks that one.
 """
 
 from collections.abc import Collection
@@ -73,9 +73,9 @@ def volumes_replaced_by_rollbacks(snapshot: Snapshot, name: str) -> list[Replace
 
 
 def unwritten_volumes(snapshot: Snapshot, stack: Stack, empty: Collection[str]) -> set[str]:
-    """Returns the volumes that `stack` would replace with other ones, and that have no files.
+    """Returns the volumes without files that `stack` would replace with other volumes, named as in the services' mounts.
 
-    They are named as in the specs."""
+    `empty` names the volumes that are known to have no files."""
     found = replacements(snapshot, mounts_left_by_deployment(snapshot, stack.services, prune=True))
     written = {each.mounts.old.source for each in found if had_files(snapshot, each, empty)}
     return {each.mounts.old.source for each in found if volume_of(each.new) not in ("", volume_of(each.old))} - written

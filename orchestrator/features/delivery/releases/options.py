@@ -21,18 +21,18 @@ class ReleaseOptions:
     """Says who asks for a deployment, rollback or rehearsal, and how it should run. Each field goes into its `Release`."""
 
     actor: Actor | None = None  # None for a scheduled rehearsal
-    team: str = ""  # whose rights its steps have; empty outside the teams
+    team: str = ""  # the release acts with this team's rights; empty for an administrator
     request: int = 0  # the number of its request
     commit: str = ""
     logins: Sequence[ReleaseLogin] = ()
     pruning: Pruning.ValueType = PRUNING_UNSPECIFIED
-    policy: ReleasePolicy | None = None  # None keeps that of the stack
+    policy: ReleasePolicy | None = None  # `x-release`; None keeps the stack's current policy
     rehearsal: Rehearsal | None = None
-    restores: int = 0  # the number of the release to which it returns
-    one_way: bool = False
-    keeps_edits_since: int = 0
-    uncounted: Sequence[str] = ()
-    steps: Sequence[str] = ()  # its first lines
+    restores: int = 0  # for a rollback, the number of the release to return to
+    one_way: bool = False  # earlier releases fail on its migrated data
+    keeps_edits_since: int = 0  # manual changes after this index of the Raft log are not overwritten
+    uncounted: Sequence[str] = ()  # services whose files state no number of replicas
+    steps: Sequence[str] = ()  # the first lines of its report
     warnings: Sequence[str] = ()
 
     @property
@@ -43,5 +43,5 @@ class ReleaseOptions:
         return Author(team=self.team, is_push=trigger == StackRequest.TRIGGER_PUSH)
 
     def new_release(self) -> Release:
-        """Makes a record with these options. It has no number and no contents yet."""
+        """Makes a `Release` with these options. It has no number and no contents yet."""
         return Release(**vars(self))

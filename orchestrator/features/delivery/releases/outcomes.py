@@ -1,4 +1,7 @@
-"""Sums up the outcomes of the services that a release changed. A service that was broken before cannot fail it."""
+"""Decides the outcome of a release from the updates of the services that it changed. Pure.
+
+A service that the release leaves unchanged cannot fail the release, even if that service is broken.
+"""
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
@@ -107,7 +110,7 @@ def _outcome_if_failed(
 ) -> ReleaseOutcome | None:
     """Returns the outcome of a release in which a service has failed.
 
-    Returns None if no service has failed, or if the others may continue first."""
+    Returns None if no service has failed, or if the updates of other services must end first."""
     failed = sorted((each for each in measured if _has_failed(each.progress)), key=lambda each: each.service.waiting)
     if not failed:
         return None

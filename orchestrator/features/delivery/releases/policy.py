@@ -1,6 +1,7 @@
-"""Stores the release policy (`x-release`) of a stack.
+"""Stores the release policy (`x-release`) of a stack, which says whether and how its releases are rehearsed on a clone.
+Pure.
 
-A policy is stored together with its release, because its checks may need the new code.
+A policy is stored together with its release, because the policy's check commands may exist only in the new images.
 """
 
 from dataclasses import replace

@@ -1,4 +1,8 @@
-"""Takes a release one step further: writes its objects, judges it, rolls it back or prunes."""
+"""Takes a release one step further: writes its objects, judges its outcome, rolls it back or prunes. Pure.
+
+A release is PENDING until its services and other objects are written to the store, and UPDATING until its tasks have come
+up or failed. To *prune* is to remove the stack's objects that the release no longer has.
+"""
 
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
@@ -33,10 +37,12 @@ from orchestrator.stacks.plan import Step, Update, plan
 from orchestrator.stacks.states import has_outcome, is_finished
 
 RECHECK = 1.0  # seconds after which an unfinished release is looked at without an event
-CRASH_CHECK = 2.0  # seconds between two looks at one that has served
+CRASH_CHECK = 2.0  # seconds between two checks of a successful release for crashes
 
 
 class Advance(NamedTuple):
+    """The transactions of a release's next step, and how long to wait before deciding the step after it."""
+
     commits: Commits
     wait: float = RECHECK  # seconds
 
@@ -72,7 +78,7 @@ def advance(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource) 
 
 
 def give_up(snapshot: Snapshot, release: Release, now: float, *, ids: IdSource, error: Exception) -> Advance:
-    """Ends a release whose step keeps raising this error.
+    """Ends a release as failed, because each attempt at its next step raises `error`.
 
     No rollback follows, because starting one may be the step that fails."""
     history = ReleaseHistory(snapshot, release.stack, ids)
@@ -156,7 +162,8 @@ def _end_if_overridden(history: ReleaseHistory, release: Release, stack: Stack) 
 
 
 def _record_service_roles(release: Release, after: Snapshot) -> None:
-    """Records the roles of the services with writable mounts, for the command to show."""
+    """Records for each changed service with a writable mount whether it is a database or an application. `stack deploy`
+    shows that."""
     for service in release.services:
         if (
             service.decides
@@ -168,6 +175,8 @@ def _record_service_roles(release: Release, after: Snapshot) -> None:
 
 
 def _finish_writing(history: ReleaseHistory, release: Release, result: Stack, pruned: Sequence[str]) -> None:
+    """Marks the release's objects as written. Its outcome then also depends on each service that differs from the last
+    success."""
     served, written = by_name(history.last_successful_stack(), "service"), by_name(result, "service")
     for service in release.services:
         if service.name not in release.kept:
@@ -198,9 +207,10 @@ def _order_jobs_last(steps: Sequence[Step]) -> list[Step]:
 
 
 def _try_to_keep_database_versions(history: ReleaseHistory, release: Release, stack: Stack, *, is_late: bool) -> bool:
-    """Makes the rollback of a deployment keep the database versions that have opened their data.
+    """If the release rolls back a failed deployment, edits `stack` so that no database returns to an older version.
 
-    Returns False while those versions are not known."""
+    That applies only to databases whose new version has run on their data. Returns False if the release must wait, because
+    a new version is still starting."""
     failed = history.snapshot.releases.failed_release_undone_by(release)
     if failed is None or failed.restores:
         return True
@@ -214,7 +224,7 @@ def _try_to_keep_database_versions(history: ReleaseHistory, release: Release, st
 
 
 def _waits_for_jobs(release: Release, draft: Draft, pruned: Collection[str] = ()) -> bool:
-    """Whether the draft would interrupt a running job."""
+    """Whether the release must wait, because its changes in `draft` would interrupt a running job. Records those jobs."""
     jobs = interrupted_jobs(draft.base, draft.snapshot, release.stack, pruned)
     _record_awaited_jobs(release, jobs)
     return bool(jobs)

@@ -1,4 +1,4 @@
-"""Turns the update of a service into its part of a stack's rollback."""
+"""Changes the update of one service so that it acts as a rollback, when its whole stack is rolled back. Pure."""
 
 from swarm.basics.ids import IdSource
 from swarm.specs.comparison import changed_settings
@@ -20,10 +20,10 @@ from orchestrator.features.delivery.releases.later_edits import keep_edits_index
 def as_rollback(
     snapshot: Snapshot, name: str, changes: list[Change], release: Release, now: float, *, ids: IdSource
 ) -> list[Change]:
-    """Turns the `changes` that write a service into its part of a stack's rollback.
+    """Takes the `changes` that write a service in a stack's rollback, and amends them so that the service rolls back.
 
-    The service returns to its earlier revision with its rollback settings, and waits for no other service. A job does
-    not run. A service that was removed gets its anonymous volumes back."""
+    The service returns to its earlier revision with its rollback settings, and waits for no other service. A job does not
+    run. A service that was removed gets its anonymous volumes back."""
     old = service_named(snapshot, name)
     (new,) = map(copy_of, snapshot.with_changes(changes).services.named(name))
     if old is not None:

@@ -1,5 +1,7 @@
-"""Adds the releases that roll a stack back: on request, after a failed release, and after a rollback that broke a
-service.
+"""Adds the releases that roll a stack back: on request, after a failed release, and after a rollback that broke a service.
+
+A rollback is itself a new release, with the contents of an earlier one. It does not pass a *one-way* release by itself,
+because earlier versions fail on the data that such a release has migrated.
 """
 
 from collections.abc import Collection, Iterator
@@ -92,10 +94,10 @@ def undo(history: ReleaseHistory, failed: Release, error: SwarmError) -> None:
 
 
 def _has_changed_anything(snapshot: Snapshot, failed: Release, before: Release, since: int) -> bool:
-    """Whether the failed release has made new revisions, or differs from the release `before`.
+    """Whether the failed release has made new service revisions, or differs from the release `before`.
 
-    The revisions of the releases that it superseded are included. `since` is the log index at which the first of those
-    began."""
+    Revisions from the releases that it superseded are included. `since` is the index in the Raft log at which the first of
+    those releases began."""
     revisions = filter(None, (snapshot.revisions.get(entry.revision_id) for entry in failed.services))
     has_new_tasks = any(revision.meta.created_index >= since for revision in revisions)
     return has_new_tasks or any(differences(stack_of(snapshot, before), stack_of(snapshot, failed)))
@@ -174,7 +176,7 @@ def _removes_service(release: Release, name: str) -> bool:
 def _keep_objects_of_running_releases(history: ReleaseHistory, failed: Release, stack: Stack) -> None:
     """Protects the networks, secrets and configs of releases that began before `failed` and still run.
 
-    It marks them as external in `stack`."""
+    It marks them as external in `stack`, so that the rollback does not prune them."""
     current = current_objects(history.snapshot)
     if any(each.number < failed.number for each in history.unfinished):
         for kind in ("network", "secret", "config"):
@@ -202,6 +204,9 @@ def _new_rollback_release(target: Release, options: ReleaseOptions, source: stac
 def _add_rollback_release(
     history: ReleaseHistory, release: Release, stack: Stack, spared: Collection[str], empty: Collection[str] = ()
 ) -> Release:
+    """Adds the rollback `release` with `stack` as its contents, and its warnings. The `spared` services stay as they are.
+
+    The rollback keeps the current access rules of routes, and the current quorum labels."""
     snapshot, current = history.snapshot, current_objects(history.snapshot)
     running = capture_stack(snapshot, history.name)
     kept = {spec.name: spec for spec in running.services if spec.name in spared}

@@ -18,7 +18,7 @@ from orchestrator.stacks.model import KINDS, Kind, Stack
 def services_named_by(release: Release) -> set[str]:
     """Returns the names of the services that the release has written, or will write.
 
-    Once the release is written, its `contents` cannot tell: they then list the stack's other services too."""
+    A pending release has them in `contents`. Once it is written, `contents` also lists the stack's other services."""
     if release.state == stacks.RELEASE_STATE_PENDING:
         return {spec.name for spec in release.contents.services}
     return {entry.name for entry in release.services}
@@ -74,9 +74,8 @@ def leave_services_unchanged(snapshot: Snapshot, stack: Stack, names: Collection
 
 
 def keep_objects(snapshot: Snapshot, stack: Stack, spec: ServiceSpec) -> None:
-    """Marks the networks, secrets and configs that `spec` uses as external in `stack`, if `stack` lacks them.
-
-    So they are not pruned."""
+    """Keeps the networks, secrets and configs that `spec` uses from being pruned, by marking those that `stack` lacks as
+    external."""
     for kind, name in _objects_used_by(snapshot, spec):
         if all(each.name != name for each in stack.specs(kind)) and (kind, name) not in stack.external:
             stack.external.append((kind, name))

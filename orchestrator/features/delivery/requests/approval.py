@@ -1,4 +1,8 @@
-"""Decides whether a submitted deployment is released, or waits for a user's approval. Pure."""
+"""Decides whether a submitted deployment is released, or waits for a user's approval. Pure.
+
+A *request* is one numbered deployment of a stack, and a *rehearsal* tries it on a clone first. A request waits if its
+rollback may not work, if it would undo a user's newer change, or if a Git push would use objects outside its stack.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -56,8 +60,8 @@ def approve(
 ) -> Submitted:
     """Approves a waiting request, so that its rehearsal or its release can begin. Raises SwarmError.
 
-    The approval covers only the reasons for which the request waits now, so it may wait again. The `release` of the
-    result is the record of a rehearsal."""
+    The approval covers only the reasons for which the request waits now, so it may wait again for a new reason. The result
+    has the request's rehearsal record in `release`, even if a real release has begun."""
     ledger = Ledger(snapshot, name)
     request = ledger.get(number)
     if request.stage != StackRequest.STAGE_WAITING:
@@ -101,7 +105,8 @@ def reasons_from_newer_changes(request: StackRequest, changed: Sequence[str]) ->
 
 
 def unapproved_foreign_uses(snapshot: Snapshot, request: StackRequest, stack: Stack) -> list[str]:
-    """Lists what a Git push would newly use outside its own stack, and so needs an administrator's approval for.
+    """Lists what a Git push would newly use outside its own stack, such as a published port. An administrator must approve
+    these.
 
     This applies only to stacks that no team owns. The list has only as many entries as fit into one error message."""
     if request.trigger != StackRequest.TRIGGER_PUSH or snapshot.teams.owner_of(stack.name):
@@ -114,10 +119,9 @@ def unapproved_foreign_uses(snapshot: Snapshot, request: StackRequest, stack: St
 def hold_for_approval(
     snapshot: Snapshot, request: StackRequest, record: Release, risks: list[str], uses: Sequence[str]
 ) -> None:
-    """Makes the request wait for approval, and records as the reason the `risks` and the `uses` of objects outside its
-    stack.
+    """Makes the request wait for approval, and records why: the `risks`, and the `uses` of objects outside its stack.
 
-    An approval then accepts these, and no change that comes after them."""
+    An approval accepts only these reasons. If a user changes the stack afterwards, the request waits again."""
     lacking = [f"it would newly use {', '.join(uses)}, and a push needs an administrator's approval for that"]
     reason = "; ".join([*lacking, *risks] if uses else risks)
     record.state, record.error = stacks.RELEASE_STATE_WAITING, reason[:MAX_ERROR]

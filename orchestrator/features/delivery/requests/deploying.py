@@ -1,4 +1,8 @@
-"""Begins deployments: `stack deploy`, Git pushes and image updates. Pure."""
+"""Begins deployments: `stack deploy`, Git pushes and image updates. Pure.
+
+Each deployment becomes a numbered *request* of its stack. The request waits for approval, is tried on a clone of the stack
+(a *rehearsal*), or becomes a release at once.
+"""
 
 from collections.abc import Collection
 from copy import deepcopy
@@ -83,9 +87,10 @@ def _check_no_mount_loses_files(snapshot: Snapshot, stack: Stack, empty: Collect
 
 
 def _with_check_authors(request: DeployStackRequest, author: Author) -> DeployStackRequest:
-    """Returns a copy of the request in which each check has `author`.
+    """Returns a copy of the request in which each check command of a rehearsal has `author`, whose rights limit the
+    command.
 
-    It sets the author even if that is empty, which marks an administrator."""
+    It sets the author even if that is empty, which stands for an administrator."""
     request = deepcopy(request)
     for check in (*request.policy.checks, *request.rehearse.checks, *request.scheduled.spec.checks):
         check.ClearField("author")
@@ -154,9 +159,9 @@ def store_request(ledger: Ledger, request: StackRequest, made: Submitted, ids: I
 def record_refused_deployment(
     snapshot: Snapshot, name: str, reason: str, now: float, *, ids: IdSource, options: ReleaseOptions
 ) -> list[Change]:
-    """Records a deployment that the managers never accepted as a failed request.
+    """Returns the changes that record a refused deployment as a failed request, for the stack's history.
 
-    It supersedes no other request, and creates no stack."""
+    The request supersedes no other one. Nothing is recorded for a stack without releases."""
     ledger = Ledger(snapshot, name)
     move(ledger.add(StackRequest.TRIGGER_DEPLOY, options, now), StackRequest.CAUSE_REFUSED, reason)
     return [*chain(*ledger.commits(ids))] if snapshot.releases.named(name) else []

@@ -1,6 +1,6 @@
-"""The leader's loop that stores the stage of each open request.
+"""The leader's loop that stores the stage, such as RELEASING or FAILED, of each unfinished deployment or rollback request.
 
-So the stage is still known after its rehearsal and release are removed.
+The stage follows from the request's rehearsal or release. It is stored so that it is still known after those are removed.
 """
 
 import asyncio

@@ -1,4 +1,8 @@
-"""The requests of one stack, up to date with its releases. Every change of a request goes through a `Ledger`. Pure."""
+"""Holds the requests of one stack, and keeps them up to date with its releases. Pure.
+
+A *request* is one numbered deployment, Git push, image update or rollback. Every change of a request goes through a
+`Ledger`.
+"""
 
 from collections.abc import Callable, Collection
 from itertools import chain
@@ -38,7 +42,7 @@ class Ledger:
 
     @property
     def newest_push(self) -> StackRequest:
-        """The request of the source's newest commit. Empty if there is none."""
+        """The request for the newest commit of the stack's Git repository. Empty if there is none."""
         return self.get(next((each.request for each in self.source.status.deployments), 0))
 
     def get(self, number: int) -> StackRequest:
@@ -62,14 +66,14 @@ class Ledger:
     def supersede(self, is_superseded: Callable[[Release], bool], reason: str) -> None:
         """Ends each rehearsal that may still become a release and for which `is_superseded` is true.
 
-        `commits` then ends its request too."""
+        `commits` then ends the request of that rehearsal too."""
         for rehearsal in map(copy_of, filter(is_superseded, open_rehearsals(self.snapshot, self.name))):
             candidates.fail(rehearsal, Conflict(reason))
             self._ended.append(Update(rehearsal))
 
     def commits(self, ids: IdSource, decided: Commits | None = None) -> Commits:
-        """Returns the `decided` transactions, with the resulting state of the requests and the source added to the last
-        one."""
+        """Returns the transactions `decided`, and adds to the last one the changes that store the requests and the Git
+        source."""
         *earlier, last = decided or [[]]
         after = self.snapshot.with_changes(merge_changes([*chain(*earlier), *last, *self._ended]))
         self._refresh_requests(after)

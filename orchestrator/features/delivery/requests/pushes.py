@@ -1,6 +1,8 @@
-"""Derives the list of deployments in the status of a Git source from the stack's requests.
+"""Keeps the list of deployments in the status of a source up to date with the stack's requests. Clients read that list.
+Pure.
 
-Clients read that list. Pure.
+A *source* is the Git repository that a stack follows. Each of its deployments has a numbered *request*, which has the
+progress. The *inputs* of a deployment are a digest of the files and variables that it deploys.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -86,9 +88,9 @@ def _rehearsal_log(rehearsal: stacks.Release, log: str) -> str:
 
 
 def _mark_served_or_superseded(source: Source, releases: Mapping[int, stacks.Release]) -> None:
-    """Marks the source's newest deployment as served or superseded, depending on the release that runs now.
+    """Marks the source's newest deployment as SERVED if its release runs now, and as SUPERSEDED if another has replaced it.
 
-    The deployment has the state SERVED for as long as its release runs, and again if a user rolls back to it."""
+    So the deployment becomes SERVED again if a user rolls back to its release."""
     newest = source.status.deployments[0]
     same = [each.release for each in source.status.deployments if each.release and each.inputs == newest.inputs]
     current = own = releases.get(same[0] if same and newest.state == Deployment.ROLLED_BACK else newest.release)

@@ -1,4 +1,8 @@
-"""Decides whether a user's `stack rollback` changes anything, and to which release it returns. Pure."""
+"""Decides whether a user's `stack rollback` changes anything, and to which release it returns. Pure.
+
+The *target* is that release. It must have *served*, which means that it succeeded. A release is *one-way* if earlier
+versions fail on the data that it has migrated.
+"""
 
 from collections.abc import Collection, Iterable
 from copy import deepcopy
@@ -138,7 +142,7 @@ def _last_request_of(ledger: Ledger, user: str) -> StackRequest:
 
 
 def _is_last_deployer(ledger: Ledger, history: ReleaseHistory, user: str) -> bool:
-    """Whether the user's last request is a deployment, and its release the last one."""
+    """Whether the user's last request is a deployment, and that deployment made the stack's last release."""
     own, last = _last_request_of(ledger, user), history.last
     return (own.trigger, own.release) == (StackRequest.TRIGGER_DEPLOY, last.number) and not last.restores
 
@@ -169,9 +173,10 @@ def _should_change_nothing(ledger: Ledger, history: ReleaseHistory, user: str, n
 
 
 def _follows_own_failed_deployment(ledger: Ledger, history: ReleaseHistory, user: str, now: float) -> bool:
-    """Whether this rollback is the second half of `deploy || rollback`, and the failed deployment left nothing to undo.
+    """Whether this rollback is the second half of a script's `deploy || rollback`, and the failed deployment left nothing
+    to undo.
 
-    This rollback then becomes the user's last request, so a second rollback does take effect."""
+    The rollback must then change nothing. It becomes the user's last request, so a second rollback does take effect."""
     own = _last_request_of(ledger, user)
     if record := release_or_rehearsal_of(ledger.snapshot, ledger.name, own):
         own = with_shared_outcome(ledger.snapshot, ledger.name, own)
@@ -216,9 +221,10 @@ def _target_of_service_rollback(history: ReleaseHistory) -> Release | None:
 
 
 def _target_of_partial_rollback(history: ReleaseHistory, rollback: Release) -> Release | None:
-    """Returns the target of `rollback` if a service that it left on a newer version still differs from that target.
+    """Returns the target of `rollback` if that rollback kept a service on a newer version, and the service still differs
+    from the target.
 
-    Otherwise None."""
+    Otherwise returns None. An automatic rollback keeps a database's new version, for example."""
     target = next((each for each in history.successful_releases if each.number == rollback.restores), None)
     if target is None or not rollback.kept:
         return None
@@ -245,7 +251,7 @@ def _default_rollback_target(history: ReleaseHistory, now: float, *, undoes_last
         )
     running = capture_stack(history.snapshot, history.name).services
     if has_served(current) and not history.unfinished and not _has_same_task_specs(current, running):
-        return current  # a manual update has not served, so no release has adopted it
+        return current  # a manual update has not succeeded, so no release has recorded it
     if has_ever_served(current):
         # Scaling or restarting a release does not make it another one.
         while (

@@ -1,4 +1,4 @@
-"""The stages of a request, and the one function that moves it. Pure.
+"""The stages of a request, and the one function that moves a request from one stage to the next. Pure.
 
 QUEUED → BUILDING → REHEARSING → RELEASING → SERVED        it may skip stages, and be WAITING before its release
 
@@ -41,6 +41,8 @@ _OUTCOMES = {  # of releases and rehearsals; their other outcomes are failures
 
 
 class StageRule(NamedTuple):
+    """Says to which `stage` a cause moves a request, in which stages it applies, and how often the request is retried."""
+
     stage: Stage
     after: Collection[Stage] = OPEN_STAGES  # in other stages, the cause changes nothing
     attempts: int = 0  # an unattended request is retried until it has had so many
@@ -125,6 +127,10 @@ def with_shared_outcome(snapshot: Snapshot, name: str, request: Request) -> Requ
 
 
 def _cause_from_record(snapshot: Snapshot, record: Release) -> Cause:
+    """Returns the cause for the request's next stage, from the state of its release or rehearsal `record`.
+
+    A rehearsal that failed while a node went down or up, or from an internal error, says nothing about the release:
+    NO_VERDICT."""
     if not has_outcome(record):
         return Request.CAUSE_REHEARSAL_BEGAN if record.HasField("rehearsal") else Request.CAUSE_RELEASE_BEGAN
     if record.state in _OUTCOMES or not record.HasField("rehearsal"):

@@ -18,6 +18,8 @@ MAX_SHARE = 0.25  # of the disk's space that they could take; Raft's log is on t
 
 
 class Workspaces:
+    """Holds the Git checkout of each followed repository, and frees those that exceed the disk budget."""
+
     def __init__(self, store: Store, directory: Path) -> None:
         self._store, self._directory = store, directory
         self._idle: dict[str, SourceWorkspace] = {}  # by the id of the source
@@ -40,9 +42,9 @@ class Workspaces:
 
     @contextmanager
     def waiting_for_deployment(self, workspace: SourceWorkspace) -> Iterator[None]:
-        """Marks a workspace as waiting for its deployment during the block, so that its space may be freed.
+        """Marks the workspace as queued during the block, in which its deployment waits for its turn.
 
-        No process may use the workspace in the block. It is empty afterwards if the budget had no room for it."""
+        No process may use the workspace in the block. It is emptied if the disk budget has no room for it."""
         self._queued.append(workspace)
         try:
             self._enforce_disk_budget()

@@ -1,8 +1,8 @@
-"""Describes the container of a sandbox, for `confined.launching`.
+"""Describes the container of a *sandbox*, in which the leader runs Git and `stack deploy` on untrusted repositories.
 
-Its root is a tmpfs with some directories of the host, read-only. It has the system call filter of our other containers.
-There is no /proc, so a file can show neither the memory nor the descriptors of a process. The runtime itself needs /proc,
-so a fixed first step unmounts it, and then gives up all privileges.
+The container's root is a tmpfs with some directories of the host, read-only. It has the system call filter of our other
+containers. There is no /proc, so a link in a repository cannot expose the memory or the descriptors of a process. The
+runtime itself needs /proc, so a fixed first step unmounts it, and then gives up all privileges.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -33,7 +33,8 @@ class Mount(NamedTuple):
 
 
 class View(NamedTuple):
-    """What a sandbox sees of a workspace, and its working directory."""
+    """The parts of a workspace (a Git checkout with its cache) that are mounted in a sandbox, and the sandbox's working
+    directory."""
 
     mounts: tuple[Mount, ...]
     directory: str
@@ -45,9 +46,9 @@ ONLY_FILES = View((Mount(f"{WORKSPACE_ON_HOST}/files", "/checkout", "ro"),), "/c
 
 
 def launch_settings(container: Mapping[str, Any], host: str, ports: Iterable[int]) -> dict[str, Any]:
-    """The settings with which `confined.launching` runs a sandbox.
+    """Returns the settings with which `confined.launching` runs a sandbox.
 
-    `container` is from `oci_spec`. It can connect to these ports of `host`."""
+    `container` is the result of `oci_spec`. The sandbox can connect only to these `ports` of `host`."""
     address = _address_in_sandbox(host)
     return {
         "container": container,

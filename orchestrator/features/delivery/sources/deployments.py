@@ -1,9 +1,8 @@
-"""Decides which commits of a followed repository are deployed. The functions that record edit the stack's `Ledger`.
-Pure.
+"""Decides which commits of a followed Git repository (a *source*) are deployed, and records polls and deployments. Pure.
 
-The newest deployment of a source always stands for the newest contents of its path. Deployments are compared by their
-*inputs*, not by their commits. The inputs are the Git tree of the path, the names of the Compose files, the profiles
-and the variables. So a commit that changes only other directories deploys nothing. Neither an amended commit nor a
+The newest deployment of a source always stands for the newest files in the followed directory. Deployments are compared by
+their *inputs*, not by their commits. The inputs are the Git tree of that directory, the names of the Compose files, the
+profiles and the variables. So a commit that changes only other directories deploys nothing. Neither an amended commit nor a
 force push brings back what was rolled back.
 """
 
@@ -37,8 +36,8 @@ _CAUSES = {  # by the exit code; invalid files stay invalid, so they are not ret
 def is_due(source: Source, now: float) -> bool:
     """Whether the newest commit must be deployed even if it is not new.
 
-    That is so for the first deployment, after a sync or a change of settings, after an interruption, and when a retry
-    is due."""
+    That is so for the first deployment, after `source sync` or a change of settings, after an interruption, and when a
+    retry is due."""
     last = next(iter(source.status.deployments), None)
     if last is None or last.generation != source.spec.generation or last.state == Deployment.INTERRUPTED:
         return True

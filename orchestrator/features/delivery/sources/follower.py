@@ -1,8 +1,9 @@
 """The leader's loop that polls Git repositories and deploys their new commits.
 
-Each source has an asyncio task, which polls and then deploys. A change of the source's spec restarts that task. A sync
-does not, if the newest commit is being built or rehearsed. Each step is stored before it is taken. So the next leader
-repeats a deployment if, and only if, that has made no release.
+A *source* is the repository that a stack follows. Each source has an asyncio task, which polls and then deploys. A change
+of the source's spec restarts that task. `source sync` restarts it too, unless the newest commit is already being built or
+rehearsed. Each step is stored before it is taken. So the next leader repeats a deployment if, and only if, the deployment
+has made no release yet.
 """
 
 import asyncio
@@ -81,9 +82,9 @@ class SourceFollower:
                 )
 
     async def _run_source(self, source_id: str, name: str, *, polls: bool) -> None:
-        """Follows one source, and returns if its settings change so that the job must begin again.
+        """Follows one source. Returns when its settings change, so that the job begins again with the new ones.
 
-        A source that does not poll still records the outcomes of its releases."""
+        Without `polls`, as for a paused source, it only records the outcomes of the source's releases."""
         with self.store.changes(kinds.SOURCE, kinds.RELEASE, kinds.STACK) as watch:
             source = await self._refresh_source(source_id)
             async with first_failure() as group:
@@ -100,10 +101,12 @@ class SourceFollower:
                         return  # the job begins again
 
     async def _refresh_source(self, source_id: str) -> Source | None:
+        """Updates the source's status from the stack's releases. Returns the source, or None if it was removed."""
         return await self._edit_ledger(source_id, lambda _: None)
 
     async def _reuse_running_deployment(self, before: Source, source: Source) -> bool:
-        """Answers a sync with the running build or rehearsal, if the repository has no newer commit.
+        """Lets `source sync` wait for the deployment that is being built or rehearsed, if the repository has no newer
+        commit.
 
         Returns whether it did."""
         running = next(iter(source.status.deployments), SourceDeployment())
@@ -125,7 +128,8 @@ class SourceFollower:
         return joined is not None and joined.status.generation == source.spec.generation
 
     async def _edit_ledger(self, source_id: str, edit: Callable[[Ledger], None]) -> Source | None:
-        """Applies `edit` to the ledger of the source's stack and commits it, with retries after conflicts.
+        """Applies `edit` to a working copy of the source and its stack's requests, and commits that, with retries after
+        conflicts.
 
         Returns the edited source, or None if it was removed."""
         for _ in range(MAX_CONFLICTS):

@@ -1,4 +1,4 @@
-"""Polls a repository, if the team may connect to its server."""
+"""Polls a followed Git repository from a sandbox, if the stack's team may connect to the repository's server."""
 
 import asyncio
 import json

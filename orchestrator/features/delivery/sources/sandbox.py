@@ -1,6 +1,6 @@
-"""Runs one of our modules on input that nobody trusts. `container` describes the sandbox; this is its outside.
+"""Runs one of our modules in a container, the *sandbox*, on untrusted input. This module is the leader's side of it.
 
-The process has no network. Its connections to one host arrive here, and are relayed to addresses that the caller has
+The sandbox has no network. Its connections to one host arrive here, and are relayed to addresses that the caller has
 chosen. So no redirect, second DNS answer or URL in a file leads anywhere else. A caller may also offer a tunnel to other
 hosts. It then chooses the addresses for each connection.
 """
@@ -44,7 +44,7 @@ _PACKAGES = [Path(path) for package in (swarm, orchestrator) for path in package
 
 
 class Mounted(NamedTuple):
-    """A workspace: the descriptor of its mount namespace, and what the sandbox sees of it."""
+    """A Git checkout to mount in a sandbox: the descriptor of its mount namespace, and the parts that the sandbox sees."""
 
     namespace: int
     view: View

@@ -1,4 +1,4 @@
-"""Starts the confined processes that poll a repository and deploy its files."""
+"""Starts the sandboxed processes that poll a Git repository and deploy its files."""
 
 import asyncio
 import os
@@ -33,7 +33,8 @@ type OnLog = Callable[[str, int], Awaitable[object]]  # gets the end of the outp
 
 class Workers(Protocol):
     async def poll(self, source: Source, known_commit: str, workspace: SourceWorkspace | None) -> Polled:
-        """Polls the repository. Without a workspace, it only names the newest commit."""
+        """Polls the repository, and checks a new commit out into `workspace`. Without one, it only finds the newest
+        commit."""
 
     async def deploy(
         self, source: Source, deployment_id: str, workspace: SourceWorkspace, on_log: OnLog

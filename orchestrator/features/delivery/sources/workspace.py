@@ -1,8 +1,8 @@
-"""The file system in which the sandboxes of one source keep its repository and its checkout.
+"""The *workspace* of a followed Git repository: the file system in which its sandboxes keep the Git data and the checkout.
 
-It is an ext4 in a sparse file, so the kernel enforces its size; most hosts have no project quotas. The file has no name, and
-only a mount namespace of its own has it mounted. So nothing of a repository outlasts the manager.
-A host without loop devices or `mkfs.ext4` gets a tmpfs instead.
+The workspace is an ext4 in a sparse file, so the kernel enforces its size; most hosts have no project quotas. The file has
+no name, and is mounted only in a mount namespace of its own. So nothing of a repository outlasts the manager. A host
+without loop devices or `mkfs.ext4` gets a tmpfs instead.
 """
 
 import asyncio

@@ -45,9 +45,10 @@ class _Response(NamedTuple):
 def check_domain(job: AcmeJob, domain: str) -> str:
     """Checks that the domain's addresses lead to a proxy of this swarm. Raises Problem if they do not.
 
-    Returns the address of an AAAA record that this host cannot check because it lacks IPv6, or "". The resolver's
-    addresses are tried before those of the zone's name servers, because a private authority may see the same records as
-    the resolver."""
+    Returns the address of an AAAA record that this host cannot check because it lacks IPv6, or "".
+
+    It first tries the addresses from the resolver, which a private authority may use too. If those fail, it tries the
+    addresses from the zone's name servers, which may be newer."""
     cached = _resolve_addresses(job, domain)
     try:
         return _check_addresses(job, domain, cached)
@@ -85,6 +86,9 @@ def _describe_record(address: str) -> str:
 
 
 def _check_addresses(job: AcmeJob, domain: str, addresses: list[str]) -> str:
+    """Checks each address that the authority would use. Raises Problem if one fails, or if there is none.
+
+    Returns the first IPv6 address that this host cannot check, or ""."""
     if not addresses:
         advice = f"add an A record for {domain} with the public address of each proxy node"
         raise Problem(DNS_RECORD, "DNS has no A or AAAA record for it", advice)
@@ -116,7 +120,9 @@ def _check_addresses(job: AcmeJob, domain: str, addresses: list[str]) -> str:
 
 
 def _check_address(job: AcmeJob, domain: str, address: str) -> None:
-    """Raises OSError if its port 80 does not answer, and Problem for a wrong answer."""
+    """Requests a made-up HTTP-01 challenge from one address of the domain.
+
+    Raises OSError if port 80 does not answer, and Problem if the answer is not from a proxy of this swarm."""
     token = secrets.token_urlsafe(32)
     url = f"http://{domain}{CHALLENGE_PATH}/{token}"
     advice = f"point the record to a proxy node, or let that server forward {CHALLENGE_PATH}/; {SKIP_CHECK_ADVICE}"

@@ -1,4 +1,8 @@
-"""Publishes the TXT record that proves the control of a domain (DNS-01), and the addresses of proxies, through lexicon."""
+"""Changes DNS records at the user's DNS provider, through the library lexicon.
+
+These are the TXT record of the ACME challenge DNS-01, and the address records of the proxies. A secret has the provider's
+name and credentials.
+"""
 
 import argparse
 import contextlib
@@ -111,9 +115,9 @@ def _provider_options(job: AcmeJob, client: Client, settings: dict[str, str]) ->
 
 
 def _refuse_zone_with_mail(job: AcmeJob, zone: str) -> None:
-    """Raises Problem if the zone has MX records, or may have them.
+    """Raises Problem if the zone has MX records, or if their lookup fails.
 
-    At Namecheap, lexicon replaces all records of the zone, and leaves out its mail setting."""
+    At Namecheap, lexicon rewrites all records of the zone without its mail setting, which could delete the MX records."""
     with contextlib.suppress(DNSException):
         if not lookups.ask_name_servers(job, zone, "MX"):
             return
@@ -122,7 +126,8 @@ def _refuse_zone_with_mail(job: AcmeJob, zone: str) -> None:
 
 
 def _provider_settings(job: AcmeJob) -> dict[str, str]:
-    """Reads the secret's lines KEY=VALUE. Keys may be written as lexicon's flags."""
+    """Reads the provider's settings from the lines KEY=VALUE of its secret. `--auth-token` and `auth_token` are the same
+    key."""
     if not job.dns_settings:
         secret = job.spec.dns_secret
         raise Problem(
@@ -172,7 +177,9 @@ def publish_txt_record(job: AcmeJob, domain: str, value: str) -> Iterator[None]:
 
 
 def update_addresses(job: AcmeJob, name: str) -> None:
-    """Adds the healthy addresses to the name, and then removes the unwanted ones. Raises the first Problem at the end."""
+    """Adds the addresses of healthy proxies to the name's DNS records, and then removes the unwanted ones.
+
+    It makes all changes that it can, and then raises the first Problem if there was one."""
     problems: list[Problem] = []
     for type_, version in (("A", 4), ("AAAA", 6)):
         if healthy := [address for address in job.records.healthy if ip_address(address).version == version]:
@@ -211,7 +218,8 @@ def _update_records_of_type(job: AcmeJob, name: str, type_: str, healthy: list[s
 
 @contextlib.contextmanager
 def _provider_session(job: AcmeJob, name: str, like: Record | None = None) -> Iterator[tuple[Provider, str]]:
-    """Logs in. Yields the provider, and its spelling of the name. Raises Problem."""
+    """Logs in to the DNS provider. Yields the provider, and `name` as it spells it ("@" for a bare domain). Raises
+    Problem."""
     client = _lexicon_client(job, name, ADDRESS_TTL, like)
     with _provider_errors_as_problems(job, "did not update them"), client as records:
         is_at = client.provider_name in _APEX_IS_AT and name == records.provider.domain
@@ -252,7 +260,7 @@ def _provider_errors_as_problems(job: AcmeJob, failure: str) -> Iterator[None]:
 
 
 def _without_credentials(job: AcmeJob, text: str) -> str:
-    """Removes URLs and the provider's settings from a text that viewers see.
+    """Removes URLs and the provider's settings from an error text, which users without rights to the secret can read.
 
     Some providers have their token in the URL, where it may be encoded."""
     text = re.sub(r"(url: |\w+://)\S+", "URL", text)

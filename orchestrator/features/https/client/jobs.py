@@ -1,6 +1,7 @@
-"""Checks or orders the domains of a job, and chooses the challenge for each.
+"""Runs a job of the ACME client: checks domains, orders their certificates, or updates their address records.
 
-A wildcard needs DNS-01. Other names use HTTP-01, and DNS-01 if that fails and the swarm has a DNS provider.
+It also chooses the ACME challenge. A wildcard needs DNS-01. Other names use HTTP-01, and DNS-01 if that fails and the swarm
+has a DNS provider.
 """
 
 from collections.abc import Callable
@@ -52,6 +53,9 @@ def _check_domain(job: AcmeJob, domain: str) -> AcmeResult:
 
 
 def _check_http_or_dns(job: AcmeJob, domain: str) -> str:
+    """Checks that HTTP-01 or else DNS-01 can work for the domain. Raises Problem.
+
+    Returns an IPv6 address that could not be checked, or ""."""
     try:
         return checks.check_domain(job, domain)
     except Problem as problem:
@@ -71,7 +75,7 @@ def _order_and_report(job: AcmeJob, domain: str) -> AcmeResult:
 def _order_certificate(job: AcmeJob, domain: str) -> Issued:
     """Orders a certificate: by HTTP-01 unless it is a wildcard, and by DNS-01 if that fails.
 
-    The authority decides whether HTTP-01 works. Our check can be wrong in both directions."""
+    HTTP-01 is tried whatever our own check has found, because the authority may see the domain differently."""
     try:
         return authority.order(job, domain, by_dns=domain.startswith(WILDCARD))
     except authority.HttpChallengeFailed as problem:

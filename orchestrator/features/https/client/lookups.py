@@ -1,7 +1,7 @@
-"""Looks names up in DNS. It ignores /etc/hosts, as the authority does.
+"""Looks names up in DNS. It ignores /etc/hosts, as the ACME authority does.
 
-A resolver remembers records and their absence (RFC 2308), often for an hour. So what may just have changed is asked of the
-zone's own name servers. Functions raise DNSException if no server answers.
+A resolver caches records and their absence (RFC 2308), often for an hour. So a record that may just have changed is looked
+up at the zone's own name servers. The functions raise DNSException if no server answers.
 """
 
 import contextlib
@@ -24,7 +24,7 @@ _SUFFIXES = tldextract.TLDExtract(cache_dir=None, suffix_list_urls=())  # the li
 
 
 def registered_domain(name: str) -> str:
-    """example.co.uk for shop.example.co.uk."""
+    """Returns the part of the name that was bought from a registrar: example.co.uk for shop.example.co.uk."""
     return _SUFFIXES(name).top_domain_under_public_suffix
 
 
@@ -40,7 +40,9 @@ def ask_name_servers(job: AcmeJob, name: str, type_: str) -> list[str]:
 
 
 def fresh_answers(job: AcmeJob, name: str, type_: str) -> Iterator[list[str]]:
-    """The records of exactly this name, from each name server that responds. If none does, from the resolver."""
+    """Yields the name's records from each of its zone's name servers that responds, without following CNAMEs.
+
+    If no name server responds, yields the resolver's answer."""
     is_answered = False
     for host in _name_servers(job, name)[:MAX_NAME_SERVERS]:
         with contextlib.suppress(DNSException):

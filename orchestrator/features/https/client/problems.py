@@ -7,6 +7,9 @@ MAX_TEXT = 500  # characters; much of the text comes from other servers
 
 
 class Problem(Exception):
+    """Says why the check of a domain, its order or the update of its records has failed. `result` reports that to the
+    leader."""
+
     def __init__(self, kind: str, problem: str, advice: str = "", *, retry_after: float = 0.0) -> None:
         super().__init__(problem)
         self.kind = kind

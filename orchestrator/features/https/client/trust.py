@@ -27,5 +27,7 @@ class TrustingAdapter(HTTPAdapter):
 
 
 def use_in_new_sessions() -> None:
-    """Makes the adapter this process's default. Lexicon's providers make their own sessions, and take no settings for TLS."""
+    """Makes `TrustingAdapter` the default for all new sessions of `requests` in this process.
+
+    Lexicon's DNS providers make their own sessions, and take no settings for TLS."""
     requests.sessions.HTTPAdapter = TrustingAdapter  # type: ignore[attr-defined, assignment]

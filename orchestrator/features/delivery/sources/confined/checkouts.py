@@ -23,7 +23,9 @@ _SKIP = "set `update = none` for it in .gitmodules if the stack does not need it
 
 
 class FetchFailed(Failed):
-    """A fetch has failed. The server has just listed the branch, so it may object to a commit that an earlier poll fetched."""
+    """A fetch has failed although the server has just listed the branch.
+
+    The cause may be a commit that an earlier poll fetched, so a retry with an empty workspace may work."""
 
 
 class Submodule(NamedTuple):
@@ -63,7 +65,8 @@ class Checkout:
     def _pop_marker(self, name: str) -> str:
         """Returns the value that `_write_marker` has stored under `name`, or "", and deletes it.
 
-        So the next poll finds no value if this poll fails before it records a new one."""
+        If this poll fails before it writes a new value, the next poll finds none, and so does not reuse the half-written
+        files."""
         file = self._git_directory / name
         value = file.read_text() if file.exists() else ""
         file.unlink(missing_ok=True)

@@ -1,7 +1,7 @@
 """`python -m orchestrator.features.delivery.sources.confined.fetching` polls a repository from within a sandbox.
 
-It reads a job from its input, and prints the fields of `Polled`; both are JSON. If the branch has another commit than the
-known one, and if the sandbox has a workspace, it writes the files of the path there. They include nothing of `.git`.
+It reads a job from its input, and prints the poll's result; both are JSON. If the branch has another commit than the
+known one, and if the sandbox has a workspace, it checks the followed directory out there, without `.git`.
 """
 
 import json

@@ -1,9 +1,10 @@
-"""Replaces the pointers of Git LFS with their files, by the batch API of the repository's server.
+"""Replaces the pointer files of Git LFS with the large files, which it downloads through the server's batch API.
 
-A download needs two kinds of requests. The server may name other hosts for both. These get only the headers that it gives
-for them, never our credentials. `git-lfs` would pass some of those headers on at a redirect, and store each file twice.
+One request asks for the download URLs, and further requests fetch the files. The server may name other hosts for both.
+Those hosts get only the headers that the server gives for them, never our credentials. We do not run `git-lfs`, because it
+would pass some of those headers on at a redirect, and store each file twice.
 
-Git puts the pointers back at each checkout. So each downloaded file has a second name in the workspace's cache.
+Git puts the pointers back at each checkout. So each downloaded file also has a hard link in the workspace's cache.
 """
 
 import errno

@@ -15,7 +15,7 @@ from orchestrator.features.delivery.sources.confined.remotes import parse_remote
 
 
 def update(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -> dict[str, str]:
-    """Brings the workspace to the newest commit, and returns fields of `Polled`. Raises Failed.
+    """Checks the newest commit out into the workspace, and returns the fields of the poll's result. Raises Failed.
 
     After a disk error the workspace may be damaged, so the process exits with an error."""
     result = {"commit": head}
