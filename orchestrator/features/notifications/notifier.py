@@ -96,9 +96,7 @@ class Notifier:
         chosen = url or owner.notifications.url
         if not chosen:
             flag = f" --team {team}" if team else ""
-            raise FailedPrecondition(
-                f"there is no receiver of notifications; `swarmctl swarm notify{flag} URL` sets one"
-            )
+            raise FailedPrecondition(f"no webhook is set for notifications; `swarmctl swarm notify{flag} URL` sets one")
         text = (
             f"this is a test. Problems{f' of team {team}' if team else ''} are reported here, and when they are over."
         )
@@ -256,6 +254,7 @@ def _no_leader_text(status: ConsensusStatus) -> str:
     voters = [member for member in status.members if not member.learner]
     left = sum(member.reachable for member in voters)
     return (
-        f"🔴 the managers have no leader: {left} of {len(voters)} reach each other. Services run on, but nothing is replaced "
-        "or changed → start the other managers. If they run, only these may be cut off; on each: swarmctl status"
+        f"🔴 the managers have no leader: {left} of {len(voters)} reach each other. Services keep running, "
+        "but nothing is replaced or changed → start the other managers. If they already run, the network may be split; "
+        "run on each: swarmctl status"
     )

@@ -24,9 +24,13 @@ def check_url(url: str) -> None:
     if parts.scheme not in ("http", "https") or not parts.hostname or port == 0 or len(url) > MAX_URL:
         raise wrong
     if "@" in parts.netloc:
-        raise InvalidArgument("the URL for notifications must not hold a user's name; use a URL with a secret path")
+        raise InvalidArgument(
+            "the URL for notifications must not have USER@ or a password in it; use a URL with a secret path"
+        )
     if not re.fullmatch(r"[!-~]+", url):
-        raise InvalidArgument("the URL for notifications has characters that belong encoded, as %20 for a space")
+        raise InvalidArgument(
+            "the URL for notifications has special characters; percent-encode them, as %20 for a space"
+        )
 
 
 def receiver(url: str) -> str:

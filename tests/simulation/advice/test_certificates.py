@@ -83,7 +83,7 @@ class Internet:
             list_records=lambda type_, _: [{"type": type_, "content": each} for each in self.provided],
             create_record=lambda _type, _name, address: self.provided.append(address),
         )
-        with dns_provider._provider_errors_as_problems(job, "did not update them"):
+        with dns_provider._provider_errors_as_problems(job, "did not update the records"):
             if job.dns_settings != RIGHT_TOKEN.encode():
                 raise PermissionError("403")
             yield provider, name

@@ -65,12 +65,17 @@ def begin(snapshot: Snapshot, stack: Stack, options: ReleaseOptions, now: float,
     )
     history.record_manual_changes(now)
     if not (served := history.releases_that_ran):  # the last one has the data, even if it keeps crashing
-        raise FailedPrecondition(f'no release of stack "{stack.name}" has served; deploy without a rehearsal first')
+        raise FailedPrecondition(
+            f'stack "{stack.name}" has no successful release to start the rehearsal from; deploy without a rehearsal first'
+        )
     state, previous = made.rehearsal, history.known_good_stack_of(served[-1])
     state.stage, state.awaited, state.previous = Rehearsal.STAGE_PREVIOUS, 1, served[-1].number
     state.copy = name = f"{stack.name}-rehearsal-{made.id[-4:]}"
     if snapshot.teams.owner_of(name) != snapshot.teams.owner_of(stack.name):
-        raise FailedPrecondition(f'the clone "{name}" would not be of the team of stack "{stack.name}"; rename one')
+        raise FailedPrecondition(
+            f'the rehearsal needs a clone named "{name}", but that name and stack "{stack.name}" do not belong to the same '
+            "team; rename the stack or the team"
+        )
     check_unused_name(snapshot, name)
     if not state.spec.leaves_data and (left := describe_data_left_behind(snapshot, stack, prune=bool(made.pruning))):
         raise DeadlineExceeded(f"{left[0]}; if you want that, deploy with --yes, or without a rehearsal")
@@ -278,7 +283,9 @@ def _check_can_continue(snapshot: Snapshot, rehearsal: Release, now: float) -> N
         raise DeadlineExceeded(f"it did not end within {MAX_DURATION / 3600:g} hours")
     for volume in clone.copy.volumes:
         if removal.is_node_lost(snapshot.nodes.get(volume.node_id), now):
-            raise Unavailable(f"node {snapshot.nodes.name_of(volume.node_id)} was lost with the clone's data")
+            raise Unavailable(
+                f"node {snapshot.nodes.name_of(volume.node_id)} has the clone's data, but is down or was removed"
+            )
     for service in services_of(snapshot, state.copy):
         for task in filter(is_wanted, snapshot.tasks.of_service(service.id)):
             if is_unplaceable(task) and now > seconds_of(task.meta.updated_at) + PLACEMENT_TIMEOUT:

@@ -57,7 +57,7 @@ def why_abandoned(snapshot: Snapshot, stack: stacks.Stack, now: float) -> SwarmE
     if delays_cleanup(snapshot.cluster) or (node := node_short_of_disk(snapshot, stack)) is None:
         return None
     return ResourceExhausted(
-        f'the clone is removed, because node "{node_name(node)}" runs out of disk space; free some'
+        f'the clone is removed, because node "{node_name(node)}" runs out of disk space; free some there and try again'
     )
 
 

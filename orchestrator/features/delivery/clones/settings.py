@@ -106,7 +106,7 @@ def store_stack_settings(
         warnings = plan_volumes(snapshot, name, new.copy, stack.services, is_member=bool(options.team))
         options = replace(options, warnings=[*options.warnings, *warnings])
     elif request.HasField("copy"):
-        line = f"Stack {name} keeps its data; for new data, remove it first"
+        line = f"Stack {name} exists already, so its data is not copied again; for fresh data, remove the stack first"
         options = replace(options, steps=[*options.steps, line])
     if request.HasField("expires"):
         new.expires_at.CopyFrom(timestamp(now + seconds_of(request.expires)))
@@ -127,7 +127,7 @@ def _check_options(snapshot: Snapshot, request: DeployStackRequest, stack: Stack
     if stored.removing or stored.copy.error:
         raise FailedPrecondition(f'stack "{name}" is being removed; repeat when it is gone, or choose another name')
     if stored.copy.rehearsal_id:
-        raise FailedPrecondition(f'stack "{name}" belongs to a rehearsal; choose another name')
+        raise FailedPrecondition(f'stack "{name}" is the temporary clone of a rehearsal; choose another name')
     if request.HasField("copy"):
         _check_clone_options(snapshot, name, request.copy, stored)
     if request.HasField("expires"):

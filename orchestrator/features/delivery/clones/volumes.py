@@ -46,7 +46,7 @@ def check_unused_name(snapshot: Snapshot, name: str) -> None:
     taken += (f"volume {each}" for each in sorted(volumes) if each.startswith(f"{name}_"))
     if taken or snapshot.releases.named(name):
         raise AlreadyExists(
-            f'{taken[0] if taken else "a release"} exists already, and would be removed with stack "{name}"; '
+            f'the stack name "{name}" is already used by {taken[0] if taken else "an earlier deployment"}; '
             "--data-from and --expires are for new stacks, so choose another name"
         )
 
@@ -70,7 +70,10 @@ def plan_volumes(
             warnings.append(f"volume {own} starts empty, because stack {clone.source} has no such volume")
             continue
         if is_member and snapshot.teams.owner_of(source) != snapshot.teams.owner_of(clone.source):
-            raise PermissionDenied(f'volume "{source}" is not of the team of "{clone.source}"; ask an administrator')
+            raise PermissionDenied(
+                f'volume "{source}" cannot be cloned, because it does not belong to the team that owns stack '
+                f'"{clone.source}"; ask an administrator'
+            )
         nodes = (_nodes_to_restore_on if clone.from_backups else _nodes_to_copy_on)(snapshot, source, mounting)
         restores = any(originals.get(spec.name, types.Service()).spec.clone.HasField("restore") for spec in mounting)
         if not nodes and not (restores and clone.from_backups and clone.rehearsal_id):
@@ -169,7 +172,9 @@ def _match_original_volume(name: str, clone: StackCopy, own: str, volumes: Seque
     if path := project_path(own):
         found = [each for each in volumes if project_path(each) == path]
     if len(found) > 1:
-        raise FailedPrecondition(f'volume "{own}" may stand for {" or ".join(found)}; mount named volumes instead')
+        raise FailedPrecondition(
+            f'it is unclear whether volume "{own}" should get the data of {" or ".join(found)}; mount named volumes instead'
+        )
     return found[0] if found else ""
 
 

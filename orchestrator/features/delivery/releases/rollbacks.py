@@ -143,7 +143,9 @@ def recover(history: ReleaseHistory, rollback: Release, error: SwarmError, broke
             specs[entry.name].CopyFrom(worked)
             keep_objects(snapshot, stack, worked)
             recovered.append(entry.name)
-            release.warnings.append(f"the rollback broke {entry.name}, so that returns to the version that worked")
+            release.warnings.append(
+                f"the rollback broke {entry.name}, so that service returns to its last working version"
+            )
     release.kept.extend([*rollback.kept, *recovered])
     spared = _untouched_services(history, rollback, recovered)
     end(rollback, stacks.RELEASE_STATE_ROLLED_BACK, error)

@@ -91,7 +91,10 @@ def roll_back(
         made = beginning.roll_back(history, target, options, now, dry_run=dry_run, empty=empty)
     if ledger.source.id and target:
         record_rollback(ledger.source, target.number)
-        made.release.warnings.append("a rollback pauses following; to continue: " + swarmctl("source resume {}", name))
+        made.release.warnings.append(
+            "after a rollback, new commits and images are not deployed; to continue: "
+            + swarmctl("source resume {}", name)
+        )
     return made if dry_run else store_request(ledger, request, made, ids)
 
 

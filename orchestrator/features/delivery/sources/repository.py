@@ -116,7 +116,7 @@ async def lfs_addresses(
         if _address_scope(addresses[0]) is _AddressScope.LOOPBACK
         else "private address"
     )
-    raise PermissionDenied(f"that is a {place}; let the server name a public one")
+    raise PermissionDenied(f"that is a {place}; make the Git server give a public address for its LFS files")
 
 
 class _AddressScope(IntEnum):

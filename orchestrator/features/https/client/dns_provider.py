@@ -221,7 +221,7 @@ def _provider_session(job: AcmeJob, name: str, like: Record | None = None) -> It
     """Logs in to the DNS provider. Yields the provider, and `name` as it spells it ("@" for a bare domain). Raises
     Problem."""
     client = _lexicon_client(job, name, ADDRESS_TTL, like)
-    with _provider_errors_as_problems(job, "did not update them"), client as records:
+    with _provider_errors_as_problems(job, "did not update the records"), client as records:
         is_at = client.provider_name in _APEX_IS_AT and name == records.provider.domain
         yield records.provider, "@" if is_at else name
 

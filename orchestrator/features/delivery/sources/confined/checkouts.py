@@ -94,7 +94,7 @@ class Checkout:
             refs = ("+refs/heads/*:refs/remotes/origin/*", "+refs/tags/*:refs/tags/*")
             self._fetch(f"--depth={_WHOLE_HISTORY}", "--prune", "origin", *refs)
             if not self._git("rev-list", "-1", "--ignore-missing", self.commit, "--"):
-                raise Failed(f"the server lacks its commit {self.commit[:7]}; push that") from None
+                raise Failed(f"the server lacks its commit {self.commit[:7]}; push that commit") from None
 
     def write(self, path: str = "", nesting: int = 0) -> str:
         """Writes this directory of the commit, with its submodules and LFS files. Returns the id of its tree."""

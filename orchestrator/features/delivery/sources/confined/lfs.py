@@ -148,7 +148,7 @@ class Downloads:
                 digest.update(chunk)
                 file.write(chunk)
         if digest.hexdigest() != pointer.oid:
-            raise Failed("what the server sent has another checksum")
+            raise Failed("the download does not match the checksum in its LFS pointer")
 
     @contextmanager
     def _request(self, url: str, headers: Mapping[str, str], body: str | None = None) -> Iterator[HTTPResponse]:

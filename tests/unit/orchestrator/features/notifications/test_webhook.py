@@ -75,7 +75,7 @@ async def test_an_error_says_what_the_receiver_did_and_keeps_its_secret(answer: 
 def test_other_urls_are_refused(url: str) -> None:
     with pytest.raises(InvalidArgument):
         webhook.check_url(url)
-    with pytest.raises(InvalidArgument, match="must not hold a user's name") as caught:
+    with pytest.raises(InvalidArgument, match="must not have USER@") as caught:
         webhook.check_url("https://ann:12345@chat.example/")
     assert "12345" not in str(caught.value)
 
