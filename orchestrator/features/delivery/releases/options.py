@@ -21,7 +21,7 @@ class ReleaseOptions:
     """Says who asks for a deployment, rollback or rehearsal, and how it should run. Each field goes into its `Release`."""
 
     actor: Actor | None = None  # None for a scheduled rehearsal
-    team: str = ""  # the release acts with this team's rights; empty for an administrator
+    team: str = ""  # the release acts with this team's rights; empty if the caller is in no team
     request: int = 0  # the number of its request
     commit: str = ""
     logins: Sequence[ReleaseLogin] = ()

@@ -1,7 +1,7 @@
 """Adds the releases that roll a stack back: on request, after a failed release, and after a rollback that broke a service.
 
-A rollback is itself a new release, with the contents of an earlier one. It does not pass a *one-way* release by itself,
-because earlier versions fail on the data that such a release has migrated.
+A rollback is itself a new release, with the contents of an earlier one. An automatic rollback never undoes a *one-way*
+release, whose migrated data makes earlier versions fail.
 """
 
 from collections.abc import Collection, Iterator
