@@ -191,11 +191,9 @@ def describe_undecided_contents(snapshot: Snapshot, volume: Volume) -> str:
 
     The text follows the volume's name in a sentence. Empty if the volume has no files anywhere."""
     found = [str(each) for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
-    return (
-        f"has files, but the managers cannot tell which are the newest; there is {' and '.join(found[:MAX_CONTENTS])}"
-        if found
-        else ""
-    )
+    if not found:
+        return ""
+    return f"has files, but the managers cannot tell which are the newest: {' and '.join(found[:MAX_CONTENTS])}"
 
 
 def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> Waiting | None:
