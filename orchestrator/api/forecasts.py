@@ -20,7 +20,7 @@ from orchestrator.core.queries.lookup import find_node
 from orchestrator.core.store import Snapshot, Update, copy_of
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.teams.sight import Sight, visible_snapshot
-from orchestrator.core.volumes.refusals import why_not_remove
+from orchestrator.core.volumes.refusals import why_node_cannot_be_removed
 from orchestrator.features.forecast.report import Scenario, forecast, loss_scenario, reboot_scenario, summary
 
 EACH = "each"
@@ -96,7 +96,7 @@ def scenarios(snapshot: Snapshot, request: ForecastRequest, consensus: Consensus
         return [reboot_scenario(find_node(snapshot, request.reboot), consensus, now)]
     if request.remove:
         node = find_node(snapshot, request.remove, to_remove=True)
-        refusal = "" if request.force else why_not_remove(snapshot, node)
+        refusal = "" if request.force else why_node_cannot_be_removed(snapshot, node)
         changes = remove_node(snapshot, node, consensus, now, force=request.force or bool(refusal))
         return [Scenario([node], changes, refusal=refusal)]
     if set(request.without) - {EACH}:

@@ -15,7 +15,7 @@ from orchestrator.core.identity.revocation import revoke
 from orchestrator.core.queries.advice import node_reference
 from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.core.store.tables import node_name
-from orchestrator.core.volumes.refusals import why_not_remove
+from orchestrator.core.volumes.refusals import why_node_cannot_be_removed
 from orchestrator.core.volumes.removed_nodes import remember_data
 
 
@@ -49,7 +49,9 @@ def remove_node(
     snapshot: Snapshot, node: types_pb2.Node, status: ConsensusStatus, now: float, *, force: bool
 ) -> list[Change]:
     """Removes the node and revokes its certificate. Raises FailedPrecondition."""
-    if not force and (refusal := why_not_remove(snapshot, node)):  # first, because the other refusals advise --force
+    if not force and (
+        refusal := why_node_cannot_be_removed(snapshot, node)
+    ):  # first, because the other refusals advise --force
         raise FailedPrecondition(refusal)
     name = node_name(node)
     if _is_manager(node) or node.role == types_pb2.NODE_ROLE_MANAGER:

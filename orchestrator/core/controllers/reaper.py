@@ -25,7 +25,7 @@ from orchestrator.core.store import Change, Decision, Remove, SetDesiredState, S
 from orchestrator.core.store.states import has_run, is_confirmed_stopped, is_wanted
 from orchestrator.core.store.task_table import SlotKey
 from orchestrator.core.volumes import anonymous
-from orchestrator.core.volumes.directories import binds_slot
+from orchestrator.core.volumes.directories import is_pinning_directory
 from orchestrator.core.volumes.slot_data import data_of
 from orchestrator.core.volumes.slots import volumes_of
 
@@ -130,7 +130,7 @@ def _ids_of_tasks_locating_data(snapshot: Snapshot, service: Service, task: Task
     """The ids of the tasks that show where the data of this task's slot is."""
     if task.run:
         return set()
-    others = (each for each in data_of(snapshot, task) if binds_slot(service, each))
+    others = (each for each in data_of(snapshot, task) if is_pinning_directory(service, each))
     found = (*volumes_of(snapshot, task, service.spec.task), *others)
     holders = {
         each.holder.id

@@ -31,7 +31,7 @@ from orchestrator.core.store import Change, Update, copy_of
 from orchestrator.core.store.decisions import Waiting
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes import anonymous
-from orchestrator.core.volumes.admission import why_refused
+from orchestrator.core.volumes.admission import why_node_lacks_task_data
 from orchestrator.core.volumes.anonymous_waits import waits_for_last_write
 from orchestrator.core.volumes.companions import Companions
 from orchestrator.core.volumes.contents import awaited_node
@@ -222,7 +222,7 @@ class RevisionGroup:
                 node = self.snapshot.nodes[assigned.node_id]
                 if refusal := (
                     self.closed.get(node.id)
-                    or why_refused(self.snapshot, assigned, self.spec, node)
+                    or why_node_lacks_task_data(self.snapshot, assigned, self.spec, node)
                     or self._why_apart_from_anonymous_volumes(assigned)
                 ):
                     self.cache.touch(assigned.node_id)  # its tally has counted the task

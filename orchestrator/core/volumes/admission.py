@@ -25,7 +25,7 @@ from orchestrator.core.volumes.slots import (
 from orchestrator.core.volumes.waits import status_for_conflict, status_for_slot_data, status_for_split_data
 
 
-def why_refused(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
+def why_node_lacks_task_data(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Waiting | None:
     """The status of a task that would find missing, outdated or foreign data on this node. None if it may start."""
     if is_on_standby(snapshot.cluster) and (target := _target_on_file_server(snapshot, spec)):
         return Waiting(f"the original swarm may still use the file server mounted at {target}, and {ON_STANDBY}")

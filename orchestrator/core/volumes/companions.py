@@ -34,7 +34,12 @@ from orchestrator.core.queries.team_rules import constraints_of
 from orchestrator.core.queries.volumes import volume_named
 from orchestrator.core.store import Snapshot
 from orchestrator.core.store.states import is_live
-from orchestrator.core.volumes.replicas import exclusive_places, nodes_in_use, nodes_with_files, wants_one_node
+from orchestrator.core.volumes.replicas import (
+    exclusive_places,
+    must_replicas_share_node,
+    nodes_in_use,
+    nodes_with_files,
+)
 from orchestrator.core.volumes.slots import local_volumes
 
 
@@ -370,7 +375,7 @@ def _locate_replicas(snapshot: Snapshot, service: Service, alone: _SharingGroup)
     """Where the service's replicas run, if new ones must join them to share their volumes.
 
     Empty if they need not, or if the volumes are on several nodes already."""
-    if not (alone.volumes and wants_one_node(snapshot, service)):
+    if not (alone.volumes and must_replicas_share_node(snapshot, service)):
         return ServicePlacement()
     found = alone.find_placement()
     holders = nodes_with_files(snapshot, service, alone.volumes)

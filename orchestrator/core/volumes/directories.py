@@ -36,12 +36,12 @@ def directories_of(snapshot: Snapshot, task: Task) -> Iterator[Directory]:
     for service in (own, *sidecars_of(snapshot, own.id)) if own is not None and task.slot else ():
         if data_mounts(service):
             found = data_of(snapshot, placeholder_task(service, task.slot))
-            yield from (Directory(service, each) for each in found if binds_slot(service, each))
+            yield from (Directory(service, each) for each in found if is_pinning_directory(service, each))
 
 
 def directories_of_service(snapshot: Snapshot, service: Service) -> list[Directory]:
     found = data_of_service(snapshot, service) if data_mounts(service) else ()
-    return [Directory(service, each) for each in found if binds_slot(service, each)]
+    return [Directory(service, each) for each in found if is_pinning_directory(service, each)]
 
 
 def directories_on(snapshot: Snapshot, node_id: str) -> list[Directory]:
@@ -51,7 +51,7 @@ def directories_on(snapshot: Snapshot, node_id: str) -> list[Directory]:
     return [each for each in found if each.data.node_id == node_id]
 
 
-def binds_slot(service: Service, data: SlotData) -> bool:
+def is_pinning_directory(service: Service, data: SlotData) -> bool:
     """Whether `data` is a host directory that keeps its slot on a node.
 
     That is true while the service still mounts the directory, a part of it, or a directory above it."""

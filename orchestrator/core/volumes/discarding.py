@@ -1,7 +1,7 @@
 """Decides which unused anonymous volumes the nodes keep for a while, and which they remove at once.
 
 A volume in `Node.set_aside` stays for a while, so that a rollback can restore it. A volume in `Node.discarded` is
-removed at once. These are the volumes of services with `swarm.fresh=true`, and the `surplus_volumes`. If another
+removed at once. These are the volumes of services with `swarm.fresh=true`, and the `surplus_rollback_volumes`. If another
 service mounts a volume by its name, that volume stays for good, like any named one.
 
 The volumes of a service are given up only if the managers have seen its removal. A service that is merely unknown may
@@ -19,7 +19,7 @@ from orchestrator.core.store import Change, Remove, Snapshot, Update, copy_of, k
 from orchestrator.core.store.tables import anonymous_volumes
 from orchestrator.core.volumes.anonymous import unneeded_volume_names
 from orchestrator.core.volumes.homes import is_missing_on_primary, users_of
-from orchestrator.core.volumes.setting_aside import SetAside, surplus_volumes
+from orchestrator.core.volumes.setting_aside import SetAside, surplus_rollback_volumes
 
 MAX_UNREPORTED = 32  # removed services of which a node reports no volume yet; the oldest go first
 
@@ -82,7 +82,7 @@ def _update_node_lists(
         node.id: _removed_services_to_keep(node, volumes[node.id], removed[node.id], taken_over) for node in nodes
     }
     entries = {node.id: set_aside.entries(node, volumes[node.id], services[node.id]) for node in nodes}
-    too_many = surplus_volumes(snapshot, entries)
+    too_many = surplus_rollback_volumes(snapshot, entries)
     for node in nodes:
         discarded = sorted(
             name

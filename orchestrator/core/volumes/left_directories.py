@@ -13,7 +13,7 @@ from swarm.specs.scheduling.modes import mode_name
 from swarm.v1.types_pb2 import Cluster, LeftDirectory, Service, SlotData
 
 from orchestrator.core.store import Change, Snapshot, Update, copy_of
-from orchestrator.core.volumes.directories import binds_slot, data_mounts
+from orchestrator.core.volumes.directories import data_mounts, is_pinning_directory
 from orchestrator.core.volumes.slot_data import data_of_service
 
 MAX_LEFT = 1000  # directories in the list; the oldest go first
@@ -40,7 +40,7 @@ def inherited_directories(snapshot: Snapshot, service: Service) -> list[SlotData
 
     A directory is left out if its node was removed after the old service, so the new service does not wait for that node."""
     left = (
-        [each for each in _unclaimed_directories(snapshot) if binds_slot(service, each.data)]
+        [each for each in _unclaimed_directories(snapshot) if is_pinning_directory(service, each.data)]
         if _may_be_pinned_by_directory(service)
         else []
     )
@@ -63,7 +63,7 @@ def _unclaimed_directories(snapshot: Snapshot) -> list[LeftDirectory]:
         if not service.removing:
             passed_on.update((stack or service.spec.name, *_slot_path_and_node(each)) for each in service.slot_data)
             continue
-        for data in filter(partial(binds_slot, service), data_of_service(snapshot, service)):
+        for data in filter(partial(is_pinning_directory, service), data_of_service(snapshot, service)):
             new = LeftDirectory(service_id=service.id, service_name=service.spec.name, stack=stack, data=data)
             new.data.ClearField("task_id")
             new.data.ClearField("past_tasks")

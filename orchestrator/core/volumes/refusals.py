@@ -33,7 +33,7 @@ def why_not_leave(snapshot: Snapshot, node: Node, empty: Collection[str] = ()) -
     )
 
 
-def why_not_remove(snapshot: Snapshot, node: Node) -> str:
+def why_node_cannot_be_removed(snapshot: Snapshot, node: Node) -> str:
     refusal = why_not_leave(snapshot, node)
     return refusal and f"{refusal}. To remove it without this data, use --force"
 

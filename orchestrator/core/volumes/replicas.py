@@ -17,7 +17,7 @@ from orchestrator.core.volumes.contents import nodes_reporting_volume
 from orchestrator.core.volumes.slot_data import data_of_service
 
 
-def wants_one_node(snapshot: Snapshot, service: Service) -> bool:
+def must_replicas_share_node(snapshot: Snapshot, service: Service) -> bool:
     """Whether the service has several tasks that must run on one node, because they expect the same files.
 
     If the service does not say whether its replicas share files, the result is true once a task has written some. The

@@ -42,7 +42,7 @@ def _related_volumes(snapshot: Snapshot) -> Mapping[str, frozenset[str]]:
     return related
 
 
-def copy_sets(snapshot: Snapshot) -> Mapping[str, str]:
+def copy_set_ids_by_volume(snapshot: Snapshot) -> Mapping[str, str]:
     """Maps the id of each volume that fails over together with others to the lowest id among them (`Volume.copy_set`)."""
     copied = [each for each in snapshot.table(kinds.VOLUME) if each.spec.copies.count and each.home.node_id]
     if len(copied) <= 1:

@@ -159,7 +159,7 @@ class _RemovableVolume(NamedTuple):
     size: int  # 0: not known
 
 
-def surplus_volumes(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVolume]]) -> set[tuple[str, str]]:
+def surplus_rollback_volumes(snapshot: Snapshot, lists: Mapping[str, Sequence[SetAsideVolume]]) -> set[tuple[str, str]]:
     """The node id and name of each volume that was kept for a rollback, but should be removed now.
 
     Each slot keeps only the largest and the newest volume of each path. `lists` has the entries of each node. Only a
@@ -191,7 +191,7 @@ def _slot_and_path_key(node_id: str, name: str, owner: AnonymousOwner) -> str:
     return f"{stem} {owner.has_image_files} {owner.slot or node_id}"
 
 
-def predecessor_of(snapshot: Snapshot, name: str, since: int) -> str:
+def removed_service_with_volumes(snapshot: Snapshot, name: str, since: int) -> str:
     """The id of the last service of this name that left anonymous volumes when it was removed.
 
     Empty if there is none, or if it was removed before the Raft log index `since`."""

@@ -126,7 +126,9 @@ def test_other_simulations_fail_on_a_pod(monkeypatch: pytest.MonkeyPatch) -> Non
         deployed(pod("A", "A"))
 
 
-@pytest.mark.parametrize(("function", "set_aside"), [("decide_primary", "volume bad"), ("copy_sets", "swarm")])
+@pytest.mark.parametrize(
+    ("function", "set_aside"), [("decide_primary", "volume bad"), ("copy_set_ids_by_volume", "swarm")]
+)
 def test_a_volume_fails_over_beside_one_that_raises(
     function: str, set_aside: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -172,7 +172,11 @@ def test_a_second_failure_loses_nothing(story) -> None:
 
 
 DEFECTS = {
-    "no admission": (importlib.import_module("orchestrator.core.scheduler.group"), "why_refused", lambda *_: None),
+    "no admission": (
+        importlib.import_module("orchestrator.core.scheduler.group"),
+        "why_node_lacks_task_data",
+        lambda *_: None,
+    ),
     "no versions": (volume_versions, "compare", lambda *_: volume_versions.Relation.OLDER),
     "no conflicts": (known_contents, "may_conflict", lambda *_: False),
     "no wait": (OldWriters, "why_wait", lambda *_: ""),

@@ -53,7 +53,7 @@ from orchestrator.core.volumes.homes import (
 from orchestrator.core.volumes.moved_caches import release_lost_cache
 from orchestrator.core.volumes.moves import finish_namesake_move
 from orchestrator.core.volumes.patterns import apply_patterns
-from orchestrator.core.volumes.sets import copy_sets
+from orchestrator.core.volumes.sets import copy_set_ids_by_volume
 
 VOLUMES_STEP = "the controller of volumes"
 
@@ -91,7 +91,7 @@ class VolumePrimaries:
         volumes = sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.id)
         sets: Mapping[str, str] = {volume.id: volume.copy_set for volume in volumes}
         with faults.guard(VOLUMES_STEP):  # otherwise the sets stay as they are
-            sets = copy_sets(snapshot)
+            sets = copy_set_ids_by_volume(snapshot)
         for volume in volumes:
             with faults.guard(VOLUMES_STEP, kinds.VOLUME, volume.id):
                 is_skipped = volume.spec.name in self.settled_volumes and _needs_no_decision(volume)

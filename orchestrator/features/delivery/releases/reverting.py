@@ -12,7 +12,7 @@ from orchestrator.core.queries.update_status import is_paused, set_status, was_r
 from orchestrator.core.services.edits import commands_since, settings_of
 from orchestrator.core.services.undoing import UndoReason, undo
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of, merge_changes
-from orchestrator.core.volumes.setting_aside import predecessor_of
+from orchestrator.core.volumes.setting_aside import removed_service_with_volumes
 from orchestrator.features.delivery.releases.contents import service_named
 from orchestrator.features.delivery.releases.later_edits import keep_edits_index
 
@@ -47,7 +47,7 @@ def as_rollback(
         target = next(
             (each for each in snapshot.releases.of_stack(release.stack) if each.number == release.restores), release
         )
-        new.predecessor_id = predecessor_of(snapshot, name, target.meta.created_index)
+        new.predecessor_id = removed_service_with_volumes(snapshot, name, target.meta.created_index)
     if is_job(new.spec):
         skip_run(snapshot, new, now)
     return [] if new == old else merge_changes([*changes, Update(new)])

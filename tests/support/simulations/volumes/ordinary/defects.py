@@ -37,12 +37,12 @@ DEFECTS = {  # what is replaced by what, in which stack, and what the simulation
         "status does not name",
     ),
     "all that was set aside goes": (
-        {f"{VOLUMES}.discarding.surplus_volumes": all_set_aside},
+        {f"{VOLUMES}.discarding.surplus_rollback_volumes": all_set_aside},
         "image-files",
         "last written",
     ),
-    "directories bind nothing": ({f"{VOLUMES}.directories.binds_slot": nothing}, "directory", "runs without"),
-    "replicas spread": ({f"{VOLUMES}.companions.wants_one_node": nothing}, "uploads", "does not see"),
+    "directories bind nothing": ({f"{VOLUMES}.directories.is_pinning_directory": nothing}, "directory", "runs without"),
+    "replicas spread": ({f"{VOLUMES}.companions.must_replicas_share_node": nothing}, "uploads", "does not see"),
     "no wait for a silent writer": (
         {f"{VOLUMES}.shared_storage.shared_storage_of": lambda *_: set()},
         "nfs-volume",
@@ -59,7 +59,11 @@ DEFECTS = {  # what is replaced by what, in which stack, and what the simulation
         "failover",
         "runs without",
     ),
-    "any node may go": ({"orchestrator.api.nodes.changes.why_not_remove": nothing}, "database", "no node has all"),
+    "any node may go": (
+        {"orchestrator.api.nodes.changes.why_node_cannot_be_removed": nothing},
+        "database",
+        "no node has all",
+    ),
     "no question before an empty volume": (
         {f"{FEATURES}.delivery.requests.deploying._check_no_mount_loses_files": nothing},
         "database",
@@ -76,7 +80,7 @@ DEFECTS = {  # what is replaced by what, in which stack, and what the simulation
         "runs without",
     ),
     "a rollback takes nothing back": (
-        {f"{FEATURES}.delivery.releases.reverting.predecessor_of": lambda *_: ""},
+        {f"{FEATURES}.delivery.releases.reverting.removed_service_with_volumes": lambda *_: ""},
         "anonymous-files",
         "does not take back",
     ),

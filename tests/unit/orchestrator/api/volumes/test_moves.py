@@ -12,7 +12,7 @@ from orchestrator.api.volumes.checks import check_dispensable
 from orchestrator.core.controllers.volumes.primaries import decide_primary
 from orchestrator.core.objects import volumes as declarations
 from orchestrator.core.store import Change, Create, Snapshot, Update, copy_of
-from orchestrator.core.volumes.admission import why_refused
+from orchestrator.core.volumes.admission import why_node_lacks_task_data
 from orchestrator.core.volumes.copies import choose_copies
 from orchestrator.core.volumes.slots import SlotNode, find_slot_node
 from orchestrator.core.volumes.waits import why_not_on_primary
@@ -186,7 +186,7 @@ def test_a_task_does_not_follow_a_copy_without_its_other_volume() -> None:
     db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="wal", target="/wal")
     lost.description.used_volumes.add(name="wal")
     for history in ([task(1, "n1")], []):  # a service that was created again has none
-        refusal = why_refused(world(lost, node(2), db, *history, data), task(1, ""), db.spec.task, node(2))
+        refusal = why_node_lacks_task_data(world(lost, node(2), db, *history, data), task(1, ""), db.spec.task, node(2))
         assert "its volume wal is on w1, but its other data is on w2" in refusal.message
         assert refusal.cause == types.TASK_CAUSE_AWAITS_DATA
 
