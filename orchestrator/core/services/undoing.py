@@ -1,4 +1,4 @@
-"""The one way to undo a change of a service: automatic rollbacks, `service rollback` and releases call `undo`. Pure.
+"""The one way to undo a change of a service, for automatic rollbacks, `service rollback` and releases. Pure.
 
 A change has a spec before and a spec after. To undo it, the service gets the spec from before, except for the settings
 that other commands have changed (`edits` says which). The callers choose the change, check that undoing it is safe, and
