@@ -5,7 +5,7 @@ a node that the constraints of all allow, and the others follow it.
 
 The replicas of an application are linked to each other in the same way (`replicas`).
 
-Services that must share a node are *linked*. Some links are only a preference, and do not extend to further services:
+A shared volume is a *link* between services. Some links are only a preference, and do not extend to further services:
 caches, and the volumes of global services, of services that ask to spread, and of databases with several replicas.
 Services of one stack whose volumes have copies also prefer one node, so that these volumes fail over to one moment
 (`sets`).
