@@ -17,7 +17,7 @@ from orchestrator.core.identity.authority import CA_VALIDITY, DAY, RootAuthority
 from orchestrator.core.identity.rotation import RotationKeeper, is_rotating
 from orchestrator.features.https import internal_ca
 from orchestrator.features.https.client import authority, checks, dns_provider, jobs, lookups
-from orchestrator.features.https.client.problems import Problem
+from orchestrator.features.https.client.problems import DomainProblem
 from orchestrator.features.https.keeper import CertificateKeeper
 from orchestrator.features.https.orders import ORDER_FAILED, certificate_in_use
 from orchestrator.features.https.records import RecordKeeper
@@ -73,7 +73,7 @@ class Internet:
 
     def _order(self, job: AcmeJob, domain: str, *, by_dns: bool) -> Issued:
         if not self.issues:
-            raise Problem(ORDER_FAILED, "the authority has refused the order")
+            raise DomainProblem(ORDER_FAILED, "the authority has refused the order")
         return internal_ca.issue(self.world.snapshot.cluster.site_keys, [domain], self.world.now)[domain]
 
     @contextmanager

@@ -8,7 +8,7 @@ import pytest
 from swarm.basics.clock import rfc3339
 from swarm.v1.acme_pb2 import AcmeResult
 
-from orchestrator.features.https.client.problems import Problem
+from orchestrator.features.https.client.problems import DomainProblem
 from tests.support.https.pebble import Pebble
 
 TOKEN = "the-providers-token"
@@ -92,6 +92,6 @@ class Handler(BaseHTTPRequestHandler):
 
 
 def problem_of(function: Any, *arguments: Any) -> AcmeResult:
-    with pytest.raises(Problem) as caught:
+    with pytest.raises(DomainProblem) as caught:
         function(*arguments)
     return caught.value.result

@@ -159,7 +159,7 @@ def advance(
 ) -> Commits:
     """Returns the transactions for the next step of a rehearsal, or none while the rehearsal has to wait.
 
-    `answers` has the HTTP status for each of the `route_questions`, or 0 if there was no answer."""
+    `answers` has the HTTP status of each route that was probed, or 0 if there was no answer."""
     rehearsal = copy_of(stored)
     try:
         _check_can_continue(snapshot, rehearsal, now)

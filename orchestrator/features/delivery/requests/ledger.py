@@ -30,8 +30,9 @@ KEPT_REQUESTS = 20  # the newest of each stack, besides the open ones
 class Ledger:
     """A working copy of one stack's requests (deployments and rollbacks) and Git source, up to date with its releases.
 
-    Callers change `requests` with `move`, edit `source`, and then store the result with `commits`. `running` has the
-    ids of the source's deployments whose processes still run, if the caller knows them."""
+    Callers change `requests` with `move`, and edit `source`. They then store the result with `commits`.
+
+    `running` has the ids of the source's deployments whose processes still run, if the caller knows them."""
 
     def __init__(self, snapshot: Snapshot, name: str, running: Collection[str] | None = None) -> None:
         self.snapshot, self.name, self._running = snapshot, name, running

@@ -3,11 +3,15 @@
 QUEUED → BUILDING → REHEARSING → RELEASING → SERVED        it may skip stages, and be WAITING before its release
 
 A request is one deployment, push, image update or rollback of a stack. Its *stage* says how far it has come, and a *cause* is
-an event that may change the stage. The table `RULES` has one rule for each cause, and `move` applies it. A rule's `stage` is
-the request's next stage. `after` lists the stages in which the cause applies; by default these are the open ones, QUEUED to
-RELEASING. `attempts` limits the retries of unattended requests, which are pushes and image updates. Such a request gets a
-retry time until it has had that many attempts, and the delay doubles each time. If a rule has `attempts` and no retry follows,
-the request fails. `update_from_outcome` finds the cause in the request's rehearsal or release.
+an event that may change the stage. `update_from_outcome` finds the cause in the request's rehearsal or release.
+
+The table `RULES` has one rule for each cause, and `move` applies it. A rule has these fields:
+
+* `stage` is the request's next stage.
+* `after` lists the stages in which the cause applies. By default these are the open ones, QUEUED to RELEASING.
+* `attempts` limits the retries of *unattended* requests, which are pushes and image updates. Such a request gets a retry
+  time until it has had that many attempts, and the delay doubles each time. If a rule has `attempts` and no retry follows,
+  the request fails.
 """
 
 from collections.abc import Collection

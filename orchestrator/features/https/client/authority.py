@@ -19,7 +19,7 @@ from swarm.version import VERSION
 
 from orchestrator.core.identity.authority import key_pem
 from orchestrator.features.https.client import dns_provider
-from orchestrator.features.https.client.problems import Problem, reason
+from orchestrator.features.https.client.problems import DomainProblem, reason
 from orchestrator.features.https.client.trust import TrustingAdapter
 from orchestrator.features.https.issuers import host_of
 from orchestrator.features.https.orders import ORDER_FAILED, UNREACHABLE
@@ -30,14 +30,14 @@ ISSUE_TIMEOUT = datetime.timedelta(minutes=3)
 DEFAULT_RETRY_AFTER = 3600  # seconds after a rate limit that names no time
 
 
-class HttpChallengeFailed(Problem):
+class HttpChallengeFailed(DomainProblem):
     """The authority did not validate the domain by HTTP-01."""
 
 
 def order(job: AcmeJob, domain: str, *, by_dns: bool = False) -> Issued:
     """Orders a certificate for the domain, with the challenge DNS-01 if `by_dns` is set, and HTTP-01 otherwise.
 
-    Raises Problem."""
+    Raises DomainProblem."""
     key = ec.generate_private_key(ec.SECP256R1())
     with _acme_client(job, by_dns=by_dns) as client, contextlib.ExitStack() as records:
         _log_in(client, job.spec.email)
@@ -48,7 +48,7 @@ def order(job: AcmeJob, domain: str, *, by_dns: bool = False) -> Issued:
                 continue
             challenge = next((each for each in authorization.body.challenges if isinstance(each.chall, wanted)), None)
             if challenge is None:
-                failure = Problem if by_dns else HttpChallengeFailed
+                failure = DomainProblem if by_dns else HttpChallengeFailed
                 raise failure(ORDER_FAILED, f"the authority does not offer the challenge {wanted.typ}")
             response, proof = challenge.response_and_validation(client.net.key)
             if by_dns:  # for HTTP-01, the proxies derive the proof from the request
@@ -58,7 +58,7 @@ def order(job: AcmeJob, domain: str, *, by_dns: bool = False) -> Issued:
         chain = client.poll_and_finalize(placed, datetime.datetime.now() + ISSUE_TIMEOUT).fullchain_pem.encode()
         leaf = x509.load_pem_x509_certificates(chain)[0]
     if leaf.public_key() != key.public_key():
-        raise Problem(ORDER_FAILED, "the authority sent a certificate for another key")
+        raise DomainProblem(ORDER_FAILED, "the authority sent a certificate for another key")
     return Issued(chain_pem=chain, private_key_pem=key_pem(key), expires=leaf.not_valid_after_utc.timestamp())
 
 
@@ -69,7 +69,7 @@ def suggested_renewals(job: AcmeJob, domains: Iterable[str]) -> dict[str, float]
     certificate's validity."""
     issued, suggested = [domain for domain in domains if job.chains[domain]], {}
     if issued:
-        with contextlib.suppress(Problem), _acme_client(job) as client:
+        with contextlib.suppress(DomainProblem), _acme_client(job) as client:
             for domain in issued:
                 if at := client.renewal_time(job.chains[domain])[0]:
                     suggested[domain] = at.timestamp()
@@ -81,7 +81,7 @@ def _log_in(client: ClientV2, email: str) -> None:
 
     The key identifies the account, so the swarm stores nothing else of it."""
     if client.external_account_required():
-        raise Problem(
+        raise DomainProblem(
             ORDER_FAILED, "the authority requires an external account binding", "choose another --acme-directory"
         )
     try:
@@ -96,7 +96,7 @@ def _log_in(client: ClientV2, email: str) -> None:
 
 @contextlib.contextmanager
 def _acme_client(job: AcmeJob, *, by_dns: bool = False) -> Iterator[ClientV2]:
-    """Yields a client for the job's ACME authority. Turns the errors of the block into a Problem."""
+    """Yields a client for the job's ACME authority. Turns the errors of the block into a DomainProblem."""
     key = JWKEC(key=load_pem_private_key(job.account_key_pem, None))
     network = ClientNetwork(key, alg=ES256, user_agent=f"swarmctl/{VERSION}", timeout=REQUEST_TIMEOUT)
     network.session.mount("https://", TrustingAdapter())
@@ -113,12 +113,12 @@ def _acme_client(job: AcmeJob, *, by_dns: bool = False) -> Iterator[ClientV2]:
             raise _problem_from_error(host_of(job.spec.directory), error, response, by_dns=by_dns) from error
 
 
-def _problem_from_error(host: str, error: Exception, response: Any, *, by_dns: bool) -> Problem:
+def _problem_from_error(host: str, error: Exception, response: Any, *, by_dns: bool) -> DomainProblem:
     if response is None:
         advice = "check --acme-directory and the leader's connection; a private authority may need --acme-ca"
-        return Problem(UNREACHABLE, f"{host} cannot be reached: {reason(error)}", advice)
+        return DomainProblem(UNREACHABLE, f"{host} cannot be reached: {reason(error)}", advice)
     if isinstance(error, OSError) and not isinstance(error, ValueError):  # bad JSON is both
-        return Problem(UNREACHABLE, f"the connection to {host} broke: {reason(error)}")
+        return DomainProblem(UNREACHABLE, f"the connection to {host} broke: {reason(error)}")
     refusal = _acme_error_in(error)
     code = refusal.code if refusal is not None else None
     is_down = response.status_code >= 500 or code == "serverInternal"
@@ -134,12 +134,14 @@ def _problem_from_error(host: str, error: Exception, response: Any, *, by_dns: b
     else:
         text = f"{host} did not respond as an ACME server does (HTTP {response.status_code}, {type(error).__name__})"
     if is_down or is_limited:
-        return Problem(UNREACHABLE if is_down else RATE_LIMIT, text, retry_after=wait)
+        return DomainProblem(UNREACHABLE if is_down else RATE_LIMIT, text, retry_after=wait)
     # An authority may also leave a challenge pending while it retries.
     if not isinstance(error, errors.ValidationError | errors.TimeoutError) or code == "caa":
-        return Problem(ORDER_FAILED, text, retry_after=wait)
+        return DomainProblem(ORDER_FAILED, text, retry_after=wait)
     if by_dns:
-        return Problem(ORDER_FAILED, text, "check that the DNS provider serves the domain's record _acme-challenge")
+        return DomainProblem(
+            ORDER_FAILED, text, "check that the DNS provider serves the domain's record _acme-challenge"
+        )
     advice = "check that the domain's records and port 80 can be reached from the internet"
     return HttpChallengeFailed(ORDER_FAILED, text, advice)
 

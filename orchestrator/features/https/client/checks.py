@@ -19,7 +19,7 @@ from swarm.text.advice import swarmctl
 from swarm.v1.acme_pb2 import AcmeJob
 
 from orchestrator.features.https.client import lookups
-from orchestrator.features.https.client.problems import Problem, reason
+from orchestrator.features.https.client.problems import DomainProblem, reason
 from orchestrator.features.https.issuers import host_of, is_private
 from orchestrator.features.https.orders import DEAD_ADDRESS, DNS_RECORD
 
@@ -43,7 +43,7 @@ class _Response(NamedTuple):
 
 
 def check_domain(job: AcmeJob, domain: str) -> str:
-    """Checks that the domain's addresses lead to a proxy of this swarm. Raises Problem if they do not.
+    """Checks that the domain's addresses lead to a proxy of this swarm. Raises DomainProblem if they do not.
 
     Returns the address of an AAAA record that this host cannot check because it lacks IPv6, or "".
 
@@ -52,7 +52,7 @@ def check_domain(job: AcmeJob, domain: str) -> str:
     cached = _resolve_addresses(job, domain)
     try:
         return _check_addresses(job, domain, cached)
-    except Problem:
+    except DomainProblem:
         with contextlib.suppress(DNSException):
             name = lookups.canonical_name(job, domain)
             fresh = [
@@ -70,7 +70,7 @@ def _resolve_addresses(job: AcmeJob, name: str) -> list[str]:
         advice = (
             f"check the domain's name servers; {swarmctl('swarm update --acme-resolver IP')} chooses another resolver"
         )
-        raise Problem(DNS_RECORD, f"the lookup of {name} failed", advice) from error
+        raise DomainProblem(DNS_RECORD, f"the lookup of {name} failed", advice) from error
 
 
 def _usable_addresses(job: AcmeJob, addresses: list[str]) -> list[str]:
@@ -86,16 +86,16 @@ def _describe_record(address: str) -> str:
 
 
 def _check_addresses(job: AcmeJob, domain: str, addresses: list[str]) -> str:
-    """Checks each address that the authority would use. Raises Problem if one fails, or if there is none.
+    """Checks each address that the authority would use. Raises DomainProblem if one fails, or if there is none.
 
     Returns the first IPv6 address that this host cannot check, or ""."""
     if not addresses:
         advice = f"add an A record for {domain} with the public address of each proxy node"
-        raise Problem(DNS_RECORD, "DNS has no A or AAAA record for it", advice)
+        raise DomainProblem(DNS_RECORD, "DNS has no A or AAAA record for it", advice)
     if not (usable := _usable_addresses(job, addresses)):
         problem = f"{_describe_record(addresses[0])}, a private address that Let's Encrypt does not use"
         advice = f"use a public address, or {_BY_DNS}; if the internet sees other records, set --acme-resolver IP"
-        raise Problem(DNS_RECORD, problem, advice)
+        raise DomainProblem(DNS_RECORD, problem, advice)
     reached, unchecked, closed = False, "", ""
     for address in usable:
         try:
@@ -109,11 +109,11 @@ def _check_addresses(job: AcmeJob, domain: str, addresses: list[str]) -> str:
                     closed or f"{_describe_record(address)}, where port 80 does not answer ({reason(error).lower()})"
                 )
     if closed and reached:
-        raise Problem(
+        raise DomainProblem(
             DEAD_ADDRESS, closed, f"correct or remove that record, or open the port there; {SKIP_CHECK_ADVICE}"
         )
     if closed:
-        raise Problem(
+        raise DomainProblem(
             "port-closed", closed, f"check the record, and open port 80 in all firewalls; {SKIP_CHECK_ADVICE}"
         )
     return unchecked
@@ -122,7 +122,7 @@ def _check_addresses(job: AcmeJob, domain: str, addresses: list[str]) -> str:
 def _check_address(job: AcmeJob, domain: str, address: str) -> None:
     """Requests a made-up HTTP-01 challenge from one address of the domain.
 
-    Raises OSError if port 80 does not answer, and Problem if the answer is not from a proxy of this swarm."""
+    Raises OSError if port 80 does not answer, and DomainProblem if the answer is not from a proxy of this swarm."""
     token = secrets.token_urlsafe(32)
     url = f"http://{domain}{CHALLENGE_PATH}/{token}"
     advice = f"point the record to a proxy node, or let that server forward {CHALLENGE_PATH}/; {SKIP_CHECK_ADVICE}"
@@ -131,13 +131,15 @@ def _check_address(job: AcmeJob, domain: str, address: str) -> None:
         response = _follow_redirects(job, url, address, response)
     except (OSError, ValueError) as error:
         why = reason(error).replace(token, "TOKEN")  # or each check would store a new text
-        raise Problem(DNS_RECORD, f"{_describe_record(address)}, whose redirect fails ({why})", advice) from error
+        raise DomainProblem(DNS_RECORD, f"{_describe_record(address)}, whose redirect fails ({why})", advice) from error
     if response.status == _INVALID_ORIGIN_CERTIFICATE:
         problem = "Cloudflare sends the challenge with TLS, and refuses the proxy's current certificate (error 526)"
-        raise Problem(DNS_RECORD, problem, f'turn off "Always Use HTTPS", as the proxy redirects itself; or {_BY_DNS}')
+        raise DomainProblem(
+            DNS_RECORD, problem, f'turn off "Always Use HTTPS", as the proxy redirects itself; or {_BY_DNS}'
+        )
     if response.body.strip() != f"{token}.{job.thumbprint}".encode():
         status = f"HTTP {response.status}" if response.status else "not HTTP"
-        raise Problem(
+        raise DomainProblem(
             DNS_RECORD, f"{_describe_record(address)}, where a server outside this swarm answers ({status})", advice
         )
 

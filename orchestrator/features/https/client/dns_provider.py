@@ -26,7 +26,7 @@ from swarm.text.decoding import decoded, has_invalid_bytes
 from swarm.v1.acme_pb2 import AcmeJob
 
 from orchestrator.features.https.client import lookups
-from orchestrator.features.https.client.problems import Problem
+from orchestrator.features.https.client.problems import DomainProblem
 
 KIND = "dns-provider"
 PROPAGATION_TIMEOUT = 1800.0  # seconds; then the authority is asked anyway. NameSilo needs over 15 minutes
@@ -39,12 +39,12 @@ type Record = Mapping[str, Any]  # as lexicon lists it
 
 
 def check_settings(job: AcmeJob, domain: str) -> None:
-    """Checks the provider's settings without calling it. Raises Problem."""
+    """Checks the provider's settings without calling it. Raises DomainProblem."""
     _lexicon_client(job, _challenge_record_name(job, domain))
 
 
 def check_zone(job: AcmeJob, domain: str) -> None:
-    """Logs in to the provider, and reads the zone that would get the record. Raises Problem."""
+    """Logs in to the provider, and reads the zone that would get the record. Raises DomainProblem."""
     name = _challenge_record_name(job, domain)
     client = _lexicon_client(job, name)
     with _provider_errors_as_problems(job, "gives no access to the zone"), client as records:
@@ -68,7 +68,7 @@ def _challenge_record_name(job: AcmeJob, domain: str) -> str:
 
 
 def _lexicon_client(job: AcmeJob, name: str, default_ttl: int | None = None, like: Record | None = None) -> Client:
-    """Lexicon's client for the zone of this record. New records get the TTL of `like`, if it has one. Raises Problem."""
+    """Lexicon's client for the zone of this record. New records get the TTL of `like`, if it has one. Raises DomainProblem."""
     settings = _provider_settings(job)
     provider, delegated = settings.pop("provider"), settings.pop("delegated", "").lower().strip(".")
     is_below = f".{name}".endswith((f".{delegated}", f".{delegated}.{lookups.registered_domain(name)}"))
@@ -79,7 +79,7 @@ def _lexicon_client(job: AcmeJob, name: str, default_ttl: int | None = None, lik
         problem = (
             f"the provider in the secret {job.spec.dns_secret} is not known, or needs a library that is not included"
         )
-        raise Problem(KIND, problem, _settings_advice(job)) from error
+        raise DomainProblem(KIND, problem, _settings_advice(job)) from error
     options = _provider_options(job, client, settings)
     ttl = options.pop("ttl") or default_ttl
     if like is not None:
@@ -110,19 +110,19 @@ def _provider_options(job: AcmeJob, client: Client, settings: dict[str, str]) ->
         except InvalidArgument, ValueError:
             wanted = "true or false" if isinstance(flag.default, bool) else "a number"
             problem = f"{flag.dest} in the secret {job.spec.dns_secret} must be {wanted}"
-            raise Problem(KIND, problem, _settings_advice(job)) from None
+            raise DomainProblem(KIND, problem, _settings_advice(job)) from None
     return options
 
 
 def _refuse_zone_with_mail(job: AcmeJob, zone: str) -> None:
-    """Raises Problem if the zone has MX records, or if their lookup fails.
+    """Raises DomainProblem if the zone has MX records, or if their lookup fails.
 
     At Namecheap, lexicon rewrites all records of the zone without its mail setting, which could delete the MX records."""
     with contextlib.suppress(DNSException):
         if not lookups.ask_name_servers(job, zone, "MX"):
             return
     advice = f"point {_LABEL} with a CNAME to a zone without mail, or to one at another provider"
-    raise Problem(KIND, f"a change at Namecheap could delete the MX records of {zone}", advice)
+    raise DomainProblem(KIND, f"a change at Namecheap could delete the MX records of {zone}", advice)
 
 
 def _provider_settings(job: AcmeJob) -> dict[str, str]:
@@ -130,7 +130,7 @@ def _provider_settings(job: AcmeJob) -> dict[str, str]:
     key."""
     if not job.dns_settings:
         secret = job.spec.dns_secret
-        raise Problem(
+        raise DomainProblem(
             KIND,
             f"the secret {secret} does not exist"
             if secret
@@ -145,11 +145,13 @@ def _provider_settings(job: AcmeJob) -> dict[str, str]:
         )  # comments may have any bytes
         settings = {key.lower().lstrip("-").replace("-", "_"): value.text for _, key, value in found}
     except InvalidArgument as error:
-        raise Problem(KIND, f"{problem}: {error}", _settings_advice(job)) from None
+        raise DomainProblem(KIND, f"{problem}: {error}", _settings_advice(job)) from None
     if any(map(has_invalid_bytes, settings.values())):
-        raise Problem(KIND, f"a value in the secret {job.spec.dns_secret} is not valid UTF-8", _settings_advice(job))
+        raise DomainProblem(
+            KIND, f"a value in the secret {job.spec.dns_secret} is not valid UTF-8", _settings_advice(job)
+        )
     if not settings.get("provider"):
-        raise Problem(KIND, problem, _settings_advice(job))
+        raise DomainProblem(KIND, problem, _settings_advice(job))
     return settings
 
 
@@ -162,7 +164,7 @@ def publish_txt_record(job: AcmeJob, domain: str, value: str) -> Iterator[None]:
     """Publishes the domain's TXT record for DNS-01, waits for the name servers to have it, and deletes it after the
     block.
 
-    Raises Problem."""
+    Raises DomainProblem."""
     name = _challenge_record_name(job, domain)
     client = _lexicon_client(job, name)
     with _provider_errors_as_problems(job, "did not create the TXT record"), client as records:
@@ -179,8 +181,8 @@ def publish_txt_record(job: AcmeJob, domain: str, value: str) -> Iterator[None]:
 def update_addresses(job: AcmeJob, name: str) -> None:
     """Adds the addresses of healthy proxies to the name's DNS records, and then removes the unwanted ones.
 
-    It makes all changes that it can, and then raises the first Problem if there was one."""
-    problems: list[Problem] = []
+    It makes all changes that it can, and then raises the first DomainProblem if there was one."""
+    problems: list[DomainProblem] = []
     for type_, version in (("A", 4), ("AAAA", 6)):
         if healthy := [address for address in job.records.healthy if ip_address(address).version == version]:
             problems += _update_records_of_type(job, name, type_, healthy)
@@ -188,7 +190,7 @@ def update_addresses(job: AcmeJob, name: str) -> None:
         raise problems[0]
 
 
-def _update_records_of_type(job: AcmeJob, name: str, type_: str, healthy: list[str]) -> Iterator[Problem]:
+def _update_records_of_type(job: AcmeJob, name: str, type_: str, healthy: list[str]) -> Iterator[DomainProblem]:
     """Adds the healthy addresses to the name's A or AAAA records, and removes the unwanted ones. Yields the problems.
 
     A record is removed only while the provider lists a healthy one. So one record always stays, and new ones copy its
@@ -201,7 +203,7 @@ def _update_records_of_type(job: AcmeJob, name: str, type_: str, healthy: list[s
             try:
                 with _provider_session(job, name, like=next(iter(current.values()), None)) as (provider, label):
                     _create_address_record(provider, type_, label, address)
-            except Problem as problem:  # the record of a dead host must go anyway
+            except DomainProblem as problem:  # the record of a dead host must go anyway
                 yield problem
         if missing:
             current = _list_address_records(job, name, type_)
@@ -211,15 +213,17 @@ def _update_records_of_type(job: AcmeJob, name: str, type_: str, healthy: list[s
                     if provider.delete_record(None, type_, label, current[address]["content"]) is False:
                         raise RuntimeError(f"it did not delete {address}")
         if absent := [address for address in healthy if address not in current]:
-            yield Problem(KIND, f"the DNS provider does not list {absent[0]} after it was added", _settings_advice(job))
-    except Problem as problem:
+            yield DomainProblem(
+                KIND, f"the DNS provider does not list {absent[0]} after it was added", _settings_advice(job)
+            )
+    except DomainProblem as problem:
         yield problem
 
 
 @contextlib.contextmanager
 def _provider_session(job: AcmeJob, name: str, like: Record | None = None) -> Iterator[tuple[Provider, str]]:
     """Logs in to the DNS provider. Yields the provider, and `name` as it spells it ("@" for a bare domain). Raises
-    Problem."""
+    DomainProblem."""
     client = _lexicon_client(job, name, ADDRESS_TTL, like)
     with _provider_errors_as_problems(job, "did not update the records"), client as records:
         is_at = client.provider_name in _APEX_IS_AT and name == records.provider.domain
@@ -247,7 +251,7 @@ def _create_address_record(provider: Provider, type_: str, name: str, address: s
 
 @contextlib.contextmanager
 def _provider_errors_as_problems(job: AcmeJob, failure: str) -> Iterator[None]:
-    """Turns all errors of the block into a Problem.
+    """Turns all errors of the block into a DomainProblem.
 
     Of the provider's response it quotes only the error messages, because the response may contain tokens."""
     try:
@@ -256,7 +260,7 @@ def _provider_errors_as_problems(job: AcmeJob, failure: str) -> Iterator[None]:
         body = getattr(getattr(error, "response", None), "text", "")
         texts = (str(error) or type(error).__name__, *_EXPLANATION.findall(body))
         shown = ": ".join(_without_credentials(job, text.replace("\\/", "/")) for text in texts)
-        raise Problem(KIND, f"the DNS provider {failure}: {shown}", _settings_advice(job)) from error
+        raise DomainProblem(KIND, f"the DNS provider {failure}: {shown}", _settings_advice(job)) from error
 
 
 def _without_credentials(job: AcmeJob, text: str) -> str:

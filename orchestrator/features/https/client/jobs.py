@@ -12,7 +12,7 @@ from swarm.specs.networking.domains import WILDCARD
 from swarm.v1.acme_pb2 import AcmeJob, AcmeResult, Issued
 
 from orchestrator.features.https.client import authority, checks, dns_provider, lookups
-from orchestrator.features.https.client.problems import Problem
+from orchestrator.features.https.client.problems import DomainProblem
 from orchestrator.features.https.orders import DEAD_ADDRESS
 
 THREADS = 32
@@ -35,7 +35,7 @@ def run_acme_job(job: AcmeJob) -> dict[str, AcmeResult]:
 def _update_address_records(job: AcmeJob, name: str) -> AcmeResult:
     try:
         dns_provider.update_addresses(job, name)
-    except Problem as problem:
+    except DomainProblem as problem:
         return problem.result
     return AcmeResult()
 
@@ -47,18 +47,18 @@ def _check_domain(job: AcmeJob, domain: str) -> AcmeResult:
             dns_provider.check_settings(job, domain)
         elif not job.spec.skip_check:
             result.unchecked_address = _check_http_or_dns(job, domain)
-    except Problem as problem:
+    except DomainProblem as problem:
         result.problem.CopyFrom(problem.result.problem)
     return result
 
 
 def _check_http_or_dns(job: AcmeJob, domain: str) -> str:
-    """Checks that HTTP-01 or else DNS-01 can work for the domain. Raises Problem.
+    """Checks that HTTP-01 or else DNS-01 can work for the domain. Raises DomainProblem.
 
     Returns an IPv6 address that could not be checked, or ""."""
     try:
         return checks.check_domain(job, domain)
-    except Problem as problem:
+    except DomainProblem as problem:
         if problem.kind == DEAD_ADDRESS:
             raise
         _fall_back_to_dns(job, problem, partial(dns_provider.check_zone, job, domain))
@@ -68,7 +68,7 @@ def _check_http_or_dns(job: AcmeJob, domain: str) -> str:
 def _order_and_report(job: AcmeJob, domain: str) -> AcmeResult:
     try:
         return AcmeResult(issued=_order_certificate(job, domain))
-    except Problem as problem:
+    except DomainProblem as problem:
         return problem.result
 
 
@@ -82,7 +82,7 @@ def _order_certificate(job: AcmeJob, domain: str) -> Issued:
         return _fall_back_to_dns(job, problem, partial(authority.order, job, domain, by_dns=True))
 
 
-def _fall_back_to_dns[T](job: AcmeJob, first: Problem, attempt: Callable[[], T]) -> T:
+def _fall_back_to_dns[T](job: AcmeJob, first: DomainProblem, attempt: Callable[[], T]) -> T:
     """Calls `attempt`, which uses DNS-01, after HTTP-01 has failed with the problem `first`.
 
     Raises `first` if the swarm has no DNS provider. If the provider refuses, `first` stays the main problem, because
@@ -91,7 +91,7 @@ def _fall_back_to_dns[T](job: AcmeJob, first: Problem, attempt: Callable[[], T])
         raise first
     try:
         return attempt()
-    except Problem as second:
+    except DomainProblem as second:
         if second.kind != dns_provider.KIND:
             raise
-        raise Problem(first.kind, f"{first}; and {second}", first.result.problem.advice) from second
+        raise DomainProblem(first.kind, f"{first}; and {second}", first.result.problem.advice) from second

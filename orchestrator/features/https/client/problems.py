@@ -6,7 +6,7 @@ from swarm.v1.site_certificates_pb2 import SiteProblem
 MAX_TEXT = 500  # characters; much of the text comes from other servers
 
 
-class Problem(Exception):
+class DomainProblem(Exception):
     """Says why the check of a domain, its order or the update of its records has failed. `result` reports that to the
     leader."""
 

@@ -87,7 +87,7 @@ def test_env_file_warns_of_the_quotes_that_it_keeps() -> None:
 
 def test_only_the_comments_of_a_dns_secret_may_have_invalid_bytes() -> None:
     assert dns_provider._provider_settings(AcmeJob(dns_settings=b"# B\xfcro\nprovider=ovh")) == {"provider": "ovh"}
-    with pytest.raises(dns_provider.Problem, match="not valid UTF-8"):
+    with pytest.raises(dns_provider.DomainProblem, match="not valid UTF-8"):
         dns_provider._provider_settings(AcmeJob(dns_settings=b"provider=ovh\nauth_password=gr\xfcn"))
 
 

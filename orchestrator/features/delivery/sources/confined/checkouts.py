@@ -12,7 +12,12 @@ from typing import NamedTuple
 
 from orchestrator.features.delivery.sources.confined import lfs
 from orchestrator.features.delivery.sources.confined.limits import CACHE
-from orchestrator.features.delivery.sources.confined.programs import Credentials, Failed, Refused, run
+from orchestrator.features.delivery.sources.confined.programs import (
+    CommitRefused,
+    Credentials,
+    RepositoryUnreadable,
+    run,
+)
 from orchestrator.features.delivery.sources.confined.remotes import Remote, shown_server
 
 MAX_NESTING = 8  # of submodules
@@ -22,7 +27,7 @@ _WHOLE_HISTORY = 2**31 - 1  # as a depth, by the manual of git-fetch
 _SKIP = "set `update = none` for it in .gitmodules if the stack does not need it"
 
 
-class FetchFailed(Failed):
+class FetchFailed(RepositoryUnreadable):
     """A fetch has failed although the server has just listed the branch.
 
     The cause may be a commit that an earlier poll fetched, so a retry with an empty workspace may work."""
@@ -37,7 +42,7 @@ class Submodule(NamedTuple):
 class Checkout:
     """Checks out one repository into `directory`.
 
-    The methods raise Failed, Refused and OSError.
+    The methods raise RepositoryUnreadable, CommitRefused and OSError.
 
     If `is_partial`, Git fetches only the files that it needs, if the server allows that."""
 
@@ -82,7 +87,7 @@ class Checkout:
         """Fetches the newest commit of `ref`, and returns its subject."""
         try:
             self._fetch("--depth=1", *(["--filter=blob:none"] if self._is_partial else []), "origin", ref)
-        except Failed as error:
+        except RepositoryUnreadable as error:
             raise FetchFailed(str(error)) from None
         self.commit, _, subject = self._git("log", "-1", "--format=%H %s", "FETCH_HEAD", "--").partition(" ")
         return subject
@@ -90,11 +95,11 @@ class Checkout:
     def _fetch_commit(self) -> None:
         try:
             self._fetch("--depth=1", "origin", self.commit)
-        except Failed:  # some servers hand out only branches and tags
+        except RepositoryUnreadable:  # some servers hand out only branches and tags
             refs = ("+refs/heads/*:refs/remotes/origin/*", "+refs/tags/*:refs/tags/*")
             self._fetch(f"--depth={_WHOLE_HISTORY}", "--prune", "origin", *refs)
             if not self._git("rev-list", "-1", "--ignore-missing", self.commit, "--"):
-                raise Failed(f"the server lacks its commit {self.commit[:7]}; push that commit") from None
+                raise RepositoryUnreadable(f"the server lacks its commit {self.commit[:7]}; push that commit") from None
 
     def write(self, path: str = "", nesting: int = 0) -> str:
         """Writes this directory of the commit, with its submodules and LFS files. Returns the id of its tree."""
@@ -127,14 +132,14 @@ class Checkout:
 
     def _write_submodule(self, directory: Path, remote: Remote, commit: str, nesting: int) -> None:
         if nesting > MAX_NESTING:
-            raise Refused(f'the submodule "{directory}" is nested more than {MAX_NESTING} deep; {_SKIP}')
+            raise CommitRefused(f'the submodule "{directory}" is nested more than {MAX_NESTING} deep; {_SKIP}')
         if directory.resolve() != directory.absolute():  # it could overwrite the settings of Git
-            raise Refused(f'the submodule "{directory}" is behind a symbolic link; remove one of them')
+            raise CommitRefused(f'the submodule "{directory}" is behind a symbolic link; remove one of them')
         try:
             checkout = Checkout(remote, self._credentials, commit, directory)
             checkout._fetch_commit()
-        except Failed as error:
-            raise Failed(f'the submodule "{directory}": {error}') from None
+        except RepositoryUnreadable as error:
+            raise RepositoryUnreadable(f'the submodule "{directory}": {error}') from None
         checkout.write(nesting=nesting)
 
     def _tree_id(self, path: str) -> str:
@@ -142,7 +147,7 @@ class Checkout:
             return self._git("rev-parse", f"{self.commit}^{{tree}}").strip()
         entry = self._git("ls-tree", self.commit, "--", path).split()
         if entry[1:2] != ["tree"]:
-            raise Refused(f'it has no directory "{path}"; choose another with `source update --path`')
+            raise CommitRefused(f'it has no directory "{path}"; choose another with `source update --path`')
         return entry[2]
 
     def _read_git_config(self, file: str) -> dict[str, str]:
@@ -162,11 +167,11 @@ class Checkout:
             if settings.get(f"{section}.update") == "none":
                 continue
             if not (url := settings.get(f"{section}.url")):
-                raise Refused(
+                raise CommitRefused(
                     f'the submodule "{directory}" has no URL in .gitmodules; add one, or remove the submodule'
                 )
             if (remote := self._remote.sibling(url)) is None:
-                raise Refused(
+                raise CommitRefused(
                     f'the submodule "{directory}" is at {shown_server(url)}, not on the followed server; '
                     f"mirror it there, or {_SKIP}"
                 )

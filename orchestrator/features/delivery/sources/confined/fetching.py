@@ -10,7 +10,13 @@ from pathlib import Path
 from typing import Any
 
 from orchestrator.features.delivery.sources.confined.limits import WORKSPACE
-from orchestrator.features.delivery.sources.confined.programs import KNOWN_HOSTS, Credentials, Failed, configure, run
+from orchestrator.features.delivery.sources.confined.programs import (
+    KNOWN_HOSTS,
+    Credentials,
+    RepositoryUnreadable,
+    configure,
+    run,
+)
 
 _MAX_TEXTS = {"subject": 300, "error": 800, "refusal": 800}  # characters that a server or a commit chooses
 _MAX_KNOWN_HOSTS = 8192  # characters
@@ -19,7 +25,7 @@ _MAX_KNOWN_HOSTS = 8192  # characters
 def _resolve_ref(url: str, branch: str) -> tuple[str, str]:
     """Asks the server for the branch or tag.
 
-    Returns its full ref name and its commit. Raises Failed if it does not exist."""
+    Returns its full ref name and its commit. Raises RepositoryUnreadable if it does not exist."""
     refs = ["HEAD"]
     if branch:
         refs = [f"refs/heads/{branch}", f"refs/tags/{branch}", branch, f"refs/heads/{branch.removeprefix('origin/')}"]
@@ -28,7 +34,7 @@ def _resolve_ref(url: str, branch: str) -> tuple[str, str]:
     for ref in refs:
         if ref in commits:
             return ref, commits.get(f"{ref}^{{}}", commits[ref])  # an annotated tag has an id of its own
-    raise Failed(
+    raise RepositoryUnreadable(
         f'it has no branch or tag "{branch}"' if branch else "it has no default branch; push, or give --branch"
     )
 
@@ -50,7 +56,7 @@ def main() -> None:
     job = json.load(sys.stdin)
     try:
         result = _fetch(job, configure(job))
-    except Failed as error:
+    except RepositoryUnreadable as error:
         result = {"error": str(error).replace(job["password"], "***") if job["password"] else str(error)}
     for name, limit in _MAX_TEXTS.items():
         result[name] = _one_line(result.get(name, ""))[:limit]

@@ -30,10 +30,10 @@ from swarm.host.tls import client_context
 from orchestrator.features.delivery.sources.confined.limits import CACHE, TUNNEL_PORT
 from orchestrator.features.delivery.sources.confined.programs import (
     SYSTEM_CAS,
+    CommitRefused,
+    CommitTooLarge,
     Credentials,
-    Failed,
-    Refused,
-    TooLarge,
+    RepositoryUnreadable,
     free_bytes,
     run,
 )
@@ -105,11 +105,13 @@ class Downloads:
         )
 
     def replace(self, wanted: Sequence[Pointer]) -> None:
-        """Replaces the pointers with their files, from the cache or the server. Raises Failed, Refused, OSError."""
+        """Replaces the pointers with their files, from the cache or the server.
+
+        Raises RepositoryUnreadable, CommitRefused and OSError."""
         _LFS_CACHE.mkdir(exist_ok=True)
         missing = [each for each in wanted if not _restore_from_cache(each)]
         if sum(each.size for each in missing) > free_bytes():
-            raise TooLarge
+            raise CommitTooLarge
         for batch in batched(missing, MAX_BATCH, strict=False):
             with _errors_naming_file(batch[0]):
                 answers = self._request_download_urls(batch)
@@ -141,14 +143,14 @@ class Downloads:
 
     def _download(self, pointer: Pointer, answer: Mapping[str, Any]) -> None:
         if error := answer.get("error"):
-            raise Failed(f"the server says: {error['message']}")
+            raise RepositoryUnreadable(f"the server says: {error['message']}")
         action, digest = answer["actions"]["download"], hashlib.sha256()
         with self._request(action["href"], action.get("header") or {}) as response, pointer.file.open("wb") as file:
             while file.tell() <= pointer.size and (chunk := response.read(_CHUNK)):
                 digest.update(chunk)
                 file.write(chunk)
         if digest.hexdigest() != pointer.oid:
-            raise Failed("the download does not match the checksum in its LFS pointer")
+            raise RepositoryUnreadable("the download does not match the checksum in its LFS pointer")
 
     @contextmanager
     def _request(self, url: str, headers: Mapping[str, str], body: str | None = None) -> Iterator[HTTPResponse]:
@@ -167,9 +169,9 @@ class Downloads:
                     yield response
                     return
                 if not (location := response.getheader("Location")):
-                    raise Failed(f"the server says: {response.status} {_error_message(response)}")
+                    raise RepositoryUnreadable(f"the server says: {response.status} {_error_message(response)}")
                 url = urljoin(url, location)
-        raise Failed("the server redirects too often")
+        raise RepositoryUnreadable("the server redirects too often")
 
     def _connect(self, target: Remote) -> HTTPSConnection:
         tls = self._tls if (target.host, target.port) == self._server else self._tls_elsewhere
@@ -181,7 +183,7 @@ class Downloads:
                     raise OSError(refusal)
                 connection.sock = tls.wrap_socket(tunnel, server_hostname=target.host)
         except OSError as error:
-            raise Failed(f"cannot connect to {target.host}: {error}") from None
+            raise RepositoryUnreadable(f"cannot connect to {target.host}: {error}") from None
         return connection
 
 
@@ -224,12 +226,12 @@ def _errors_naming_file(pointer: Pointer) -> Iterator[None]:
     try:
         yield
     except _ForbiddenLocation as place:
-        raise Refused(
+        raise CommitRefused(
             f"{name} is at {place}, or list it in `lfs.fetchexclude` of .lfsconfig if the stack does not need it"
         ) from None
-    except (Failed, OSError, HTTPException) as error:
+    except (RepositoryUnreadable, OSError, HTTPException) as error:
         if isinstance(error, OSError) and error.errno == errno.ENOSPC:
-            raise TooLarge from None
-        raise Failed(f"{name}: {error}") from None
+            raise CommitTooLarge from None
+        raise RepositoryUnreadable(f"{name}: {error}") from None
     except ValueError, LookupError, TypeError, AttributeError:
-        raise Failed(f"{name}: the server's answer is not one of Git LFS") from None
+        raise RepositoryUnreadable(f"{name}: the server's answer is not one of Git LFS") from None

@@ -26,15 +26,15 @@ _REASONS = {
 }
 
 
-class Failed(Exception):
+class RepositoryUnreadable(Exception):
     """The repository cannot be read now. The message says why."""
 
 
-class Refused(Exception):
+class CommitRefused(Exception):
     """A commit can never be checked out. The message says why."""
 
 
-class TooLarge(Refused):
+class CommitTooLarge(CommitRefused):
     def __init__(self) -> None:
         super().__init__(
             f"it exceeds the size limit of {MAX_FILE_BYTES >> 20} MiB for a commit, packed and checked out together "
@@ -80,16 +80,16 @@ def configure(job: dict[str, Any]) -> Credentials:
 
 
 def run(*command: str) -> str:
-    """Runs a command, and returns its output. Raises Failed, TooLarge."""
+    """Runs a command, and returns its output. Raises RepositoryUnreadable, CommitTooLarge."""
     try:
         done = subprocess.run(command, capture_output=True, check=False)
     except FileNotFoundError:
-        raise Failed(f"the leader's host has no `{command[0]}`; install it on all managers") from None
+        raise RepositoryUnreadable(f"the leader's host has no `{command[0]}`; install it on all managers") from None
     if done.returncode == 0:
         return os.fsdecode(done.stdout)
     if done.returncode == -signal.SIGXFSZ or _NO_SPACE.search(done.stderr) or not free_bytes():
-        raise TooLarge
-    raise Failed(
+        raise CommitTooLarge
+    raise RepositoryUnreadable(
         explain_git_error(done.stderr.decode(errors="replace")) or f"{command[0]} exited with {done.returncode}"
     )
 

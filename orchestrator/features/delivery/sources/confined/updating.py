@@ -10,25 +10,30 @@ from swarm.host.durable import syncfs
 from orchestrator.features.delivery.sources.confined import lfs
 from orchestrator.features.delivery.sources.confined.checkouts import Checkout, FetchFailed, empty_directory
 from orchestrator.features.delivery.sources.confined.limits import CACHE, FILES
-from orchestrator.features.delivery.sources.confined.programs import Credentials, Failed, Refused, TooLarge
+from orchestrator.features.delivery.sources.confined.programs import (
+    CommitRefused,
+    CommitTooLarge,
+    Credentials,
+    RepositoryUnreadable,
+)
 from orchestrator.features.delivery.sources.confined.remotes import parse_remote
 
 
 def update(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -> dict[str, str]:
-    """Checks the newest commit out into the workspace, and returns the fields of the poll's result. Raises Failed.
+    """Checks the newest commit out into the workspace, and returns the fields of the poll's result.
 
-    After a disk error the workspace may be damaged, so the process exits with an error."""
+    Raises RepositoryUnreadable. After a disk error the workspace may be damaged, so the process exits with an error."""
     result = {"commit": head}
     try:
         is_reused = any(Path(CACHE).iterdir())
         try:
             _check_out(job, credentials, ref, result)
-        except TooLarge, FetchFailed:
+        except CommitTooLarge, FetchFailed:
             _empty_workspace()
             if not is_reused:
                 raise
             _check_out(job, credentials, ref, result)
-    except Refused as refusal:
+    except CommitRefused as refusal:
         result |= {"tree": result["commit"], "refusal": str(refusal)}
     except OSError as error:
         sys.exit(f"the leader cannot write the checkout to its disk: {error.strerror}")
@@ -44,7 +49,7 @@ def update(job: dict[str, Any], credentials: Credentials, ref: str, head: str) -
 def _check_out(job: dict[str, Any], credentials: Credentials, ref: str, result: dict[str, str]) -> None:
     """Fetches and writes the commit. It fills `result` step by step, because a refusal also names its commit."""
     if (remote := parse_remote(job["url"])) is None:
-        raise Failed("its URL names no server")
+        raise RepositoryUnreadable("its URL names no server")
     try:
         checkout = Checkout(remote, credentials, result["commit"], Path(), is_partial=bool(job["path"]))
         result["subject"] = checkout.fetch(ref)
@@ -52,7 +57,7 @@ def _check_out(job: dict[str, Any], credentials: Credentials, ref: str, result: 
         result["tree"] = checkout.write(job["path"])
     except OSError as error:
         if error.errno == errno.ENOSPC:
-            raise TooLarge from None
+            raise CommitTooLarge from None
         raise
     lfs.remove_unused()
 

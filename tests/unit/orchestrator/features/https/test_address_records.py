@@ -12,7 +12,7 @@ import tldextract
 from swarm.v1.acme_pb2 import AcmeJob
 
 from orchestrator.features.https.client.dns_provider import update_addresses
-from orchestrator.features.https.client.problems import Problem
+from orchestrator.features.https.client.problems import DomainProblem
 
 ZONE, SHOP = "example.com", "shop.example.com"
 HOSTS = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
@@ -111,7 +111,7 @@ def test_the_records_are_as_before_after_each_host_was_away(
 
 def test_a_failed_addition_blocks_nothing_else(zone: Zone) -> None:
     zone.records, zone.refused = {HOSTS[2]: {"ttl": 1, "proxied": True}}, HOSTS[0]
-    with pytest.raises(Problem, match="the quota is used up"):
+    with pytest.raises(DomainProblem, match="the quota is used up"):
         zone.update([*HOSTS[:2], "2001:db8::1"])
     assert {address: each["proxied"] for address, each in zone.records.items()} == {HOSTS[1]: True, "2001:db8::1": True}
 
