@@ -6,8 +6,7 @@ from math import inf
 from typing import Protocol
 
 from swarm.basics.clock import seconds_of
-from swarm.specs.containers.health import has_check, start_timeout
-from swarm.specs.storage.roles import has_no_start_timeout
+from swarm.specs.containers.health import has_check
 from swarm.v1 import types_pb2 as types
 
 from agent.containers import settings
@@ -17,7 +16,12 @@ from agent.tasks.closed_ports import ExpectedPorts
 from agent.tasks.host import ServiceKey, TaskHost
 from agent.tasks.pods import PodReadiness
 from agent.tasks.ports import AwaitedPorts
-from agent.tasks.readiness import ReadinessWatcher, is_start_timeout_over
+from agent.tasks.readiness import (
+    ReadinessWatcher,
+    is_start_timeout_over,
+    may_convert_without_timeout,
+    task_start_timeout,
+)
 from agent.tasks.route_checks import RouteChecks
 
 
@@ -140,8 +144,7 @@ class TaskChecks:
 
     @property
     def _start_timeout(self) -> float:
-        timeout = start_timeout(self._spec)
-        return timeout and max(timeout, self._worker.task.expected.least_timeout)
+        return task_start_timeout(self._worker.task, self._spec)
 
     @property
     def _is_starting(self) -> bool:
@@ -150,8 +153,7 @@ class TaskChecks:
     @property
     def _is_database_without_timeout(self) -> bool:
         """Whether the task is a starting database whose spec names no start timeout. Such a task may take any time."""
-        is_set = self._spec.task.container.HasField("start_timeout")
-        return self._is_starting and has_no_start_timeout(self._worker.task) and not is_set
+        return self._is_starting and may_convert_without_timeout(self._worker.task, self._spec)
 
     def _may_be_converting_data(self) -> bool:
         """Whether a new version may still be converting its data files, so that its health check cannot pass yet."""

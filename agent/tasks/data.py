@@ -220,10 +220,7 @@ class DataChangeTracker:
 
         It does if that state is known, and the task never ran or exited soon after its start. If the task has exited,
         `status` must be its final status."""
-        has_exited = status.state in (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED)
-        is_early = has_exited and seconds_of(status.at) <= seconds_of(status.running_since) + MAX_AGE_FOR_COMPARISON
-        has_evidence = bool(self._fingerprints_before) or self._files_before is not None
-        return has_evidence and (is_early or not status.HasField("running_since"))
+        return (bool(self._fingerprints_before) or self._files_before is not None) and has_ended_early(status)
 
     async def compare_and_restore_data(self, status: types.TaskStatus) -> types.DataOutcome.ValueType:
         """Finds out whether the task changed its data, and restores the snapshots if no client can have seen the change.
@@ -250,16 +247,12 @@ class DataChangeTracker:
             after = await _fingerprints(before, known)
             changed = {path for path in before if after[path] != before[path]}
             is_covered = changed <= set(map(self._store.path, self._snapshots))
-            if before and not changed:
-                self._outcome = types.DATA_OUTCOME_UNCHANGED
-            elif (
-                changed
-                and is_covered
-                and status.state != types.TASK_STATE_COMPLETE
-                and await self._may_restore_snapshots()
-            ):
+            is_undoable = bool(changed) and is_covered and await self._has_confirmed_no_write()
+            outcome = data_outcome(self._task, status, may_differ=bool(changed) or not before, is_undoable=is_undoable)
+            if outcome == types.DATA_OUTCOME_RESTORED:
                 await restore(self._store, self._snapshots, self._is_only_volume_user, self._backends.clock)
-                self._outcome = types.DATA_OUTCOME_RESTORED
+            self._outcome = outcome  # only now, because the restore may fail
+            if outcome == types.DATA_OUTCOME_RESTORED:
                 # Otherwise a failover would start the old version on a copy of the converted files.
                 await asyncio.gather(*map(self._store.swarm.catch_up, self._snapshots))
         except (OSError, SwarmError) as error:
@@ -271,9 +264,9 @@ class DataChangeTracker:
         self._files_before = None
         return self._outcome
 
-    async def _may_restore_snapshots(self) -> bool:
-        """Whether the managers allow a restore, and the task cannot have confirmed a write to any client."""
-        if not self._task.upgrade.restores or self._namespace is None or not self._is_only_volume_user():
+    async def _has_confirmed_no_write(self) -> bool:
+        """Whether it is certain that no client and no other node has seen the changed files."""
+        if self._namespace is None or not self._is_only_volume_user():
             return False
         if guard.has_expired(self._backends.directories.run, self._task.id):
             return False  # a copy with the changed files may have become the volume
@@ -286,6 +279,27 @@ class DataChangeTracker:
             store.sole_users.get(name) == own and {*store.users(name)} <= {own} for name in self._snapshots
         )
         return is_sole_user and not self._container.was_entered
+
+
+def has_ended_early(final: types.TaskStatus) -> bool:
+    """Whether the task never became ready, or exited by itself soon after that. Only then are its files compared."""
+    has_exited = final.state in (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED)
+    is_early = has_exited and seconds_of(final.at) <= seconds_of(final.running_since) + MAX_AGE_FOR_COMPARISON
+    return is_early or not final.HasField("running_since")
+
+
+def data_outcome(
+    task: types.Task, final: types.TaskStatus, *, may_differ: bool, is_undoable: bool
+) -> types.DataOutcome.ValueType:
+    """Decides what becomes of the files of a task that has ended early. RESTORED means that the node must restore them.
+
+    `may_differ` is false if the files are known to be as before the start. `is_undoable` says that the snapshots cover
+    all changes, and that the task cannot have confirmed a write."""
+    if not may_differ:
+        return types.DATA_OUTCOME_UNCHANGED
+    if is_undoable and task.upgrade.restores and final.state != types.TASK_STATE_COMPLETE:
+        return types.DATA_OUTCOME_RESTORED
+    return types.DATA_OUTCOME_CHANGED
 
 
 async def _scan_files(places: Iterable[_Place]) -> tuple[dict[Path, str], dict[_Place, Inventory]]:

@@ -158,9 +158,8 @@ class TaskMachine:
                 return self._start()
             return self._on_prepared(Prepared("", event.has_health, has_readiness=event.has_readiness))
         if event.state >= types.TASK_STATE_STARTING:
-            return self._report_stopped_with_host(
-                "the container was lost while the node daemon was not running; did the host restart?"
-            )
+            error = "the container was lost while the node daemon was not running; did the host restart?"
+            return self._clean_up_then_report(_host_restart_report(error))
         if is_stop(event.desired):
             return self._cancel_before_start()
         self.phase = Phase.PREPARING
@@ -273,41 +272,8 @@ class TaskMachine:
         return [withdrawn, Stop()]
 
     def _on_exited(self, event: Exited) -> list[Command]:
-        if event.before_boot:  # whatever the exit code: a host that shuts down sends SIGTERM to all processes
-            return self._report_stopped_with_host("the host restarted", event.exit_code)
-        if event.exit_code == 0:
-            return self._restart_or_report(
-                event, Report(types.TASK_STATE_COMPLETE, "finished", exit_code=0, urgent=True)
-            )
-        reason = f"exit code {event.exit_code}"
-        if event.out_of_memory or event.reason:
-            reason += f" ({event.reason or 'out of memory'})"
-        elif _NO_INTERPRETER.search(event.last_output):
-            reason += " (the script has Windows line endings, or the image lacks the command's interpreter or loader)"
-        if event.last_output:
-            reason += f": {event.last_output}"
-        return self._restart_or_report(
-            event,
-            Report(
-                types.TASK_STATE_FAILED,
-                "failed",
-                _truncate(reason),
-                exit_code=event.exit_code,
-                last_output=_truncate(event.last_output),
-                urgent=True,
-                out_of_memory=event.out_of_memory,
-                cause=types.TASK_CAUSE_HOST_RESTARTED if event.by_host else types.TASK_CAUSE_UNSPECIFIED,
-            ),
-        )
-
-    def _report_stopped_with_host(self, error: str, exit_code: int | None = None) -> list[Command]:
-        """Cleans up, and reports SHUTDOWN for a task that stopped with its host.
-
-        The task did not fail or finish. So its restart policy does not apply, as for a task on a lost node."""
-        cause = types.TASK_CAUSE_HOST_RESTARTED
-        return self._clean_up_then_report(
-            Report(types.TASK_STATE_SHUTDOWN, "stopped", error, exit_code=exit_code, urgent=True, cause=cause)
-        )
+        report = exit_report(event)
+        return self._clean_up_then_report(report) if event.before_boot else self._restart_or_report(event, report)
 
     def _clean_up_then_report(self, report: Report) -> list[Command]:
         self._outcome = _Outcome(report)
@@ -420,6 +386,39 @@ class TaskMachine:
             self.phase = Phase.FORGOTTEN
             commands.append(Forget())
         return commands
+
+
+def exit_report(event: Exited) -> Report:
+    """The final report for a task whose container has exited without a request to stop."""
+    if event.before_boot:  # whatever the exit code: a host that shuts down sends SIGTERM to all processes
+        return _host_restart_report("the host restarted", event.exit_code)
+    if event.exit_code == 0:
+        return Report(types.TASK_STATE_COMPLETE, "finished", exit_code=0, urgent=True)
+    reason = f"exit code {event.exit_code}"
+    if event.out_of_memory or event.reason:
+        reason += f" ({event.reason or 'out of memory'})"
+    elif _NO_INTERPRETER.search(event.last_output):
+        reason += " (the script has Windows line endings, or the image lacks the command's interpreter or loader)"
+    if event.last_output:
+        reason += f": {event.last_output}"
+    return Report(
+        types.TASK_STATE_FAILED,
+        "failed",
+        _truncate(reason),
+        exit_code=event.exit_code,
+        last_output=_truncate(event.last_output),
+        urgent=True,
+        out_of_memory=event.out_of_memory,
+        cause=types.TASK_CAUSE_HOST_RESTARTED if event.by_host else types.TASK_CAUSE_UNSPECIFIED,
+    )
+
+
+def _host_restart_report(error: str, exit_code: int | None = None) -> Report:
+    """The SHUTDOWN report for a task that stopped with its host.
+
+    The task did not fail or finish. So its restart policy does not apply, as for a task on a lost node."""
+    cause = types.TASK_CAUSE_HOST_RESTARTED
+    return Report(types.TASK_STATE_SHUTDOWN, "stopped", error, exit_code=exit_code, urgent=True, cause=cause)
 
 
 def _truncate(text: str) -> str:

@@ -14,7 +14,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, replace
 from math import inf
 
-from swarm.specs.containers.health import DEFAULT_START_TIMEOUT
+from swarm.specs.containers.health import DEFAULT_START_TIMEOUT, start_timeout
+from swarm.specs.storage.roles import has_no_start_timeout
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends
@@ -27,6 +28,17 @@ ROUTE_POLL = 2.0  # seconds between two route checks
 MAX_READY_TIME_POLL = 0.25  # seconds; writes this soon after a port opens may be attributed to the task's start
 FIRST_PORT_SCAN_DELAY = 0.25  # seconds
 MAX_TIMEOUTS = 10  # after so many start timeouts, the wait is over although the task still writes
+
+
+def task_start_timeout(task: types.Task, spec: types.ServiceSpec) -> float:
+    """The spec's start timeout in seconds, or a longer one that the managers gave the task. 0 if the spec turns it off."""
+    timeout = start_timeout(spec)
+    return timeout and max(timeout, task.expected.least_timeout)
+
+
+def may_convert_without_timeout(task: types.Task, spec: types.ServiceSpec) -> bool:
+    """Whether the task may take any time to open a port: it is a database's, and its spec sets no start timeout."""
+    return has_no_start_timeout(task) and not spec.task.container.HasField("start_timeout")
 
 
 def is_start_timeout_over(timeout: float, age: float, since_write: float) -> bool:

@@ -197,21 +197,14 @@ class TaskSupervisor:
     async def wait_for_old_writers(self, task: types.Task) -> None:
         """Waits until the old tasks that `task` replaces as a user of a volume have stopped. Raises DeadlineExceeded.
 
-        The managers may not know those tasks, as after a restore of their state. A cache or a read-only volume is no reason
-        to wait for the old task of the same slot."""
-        volumes, spec = self._backends.volumes, self.workers[task.id].spec
-        mounts = () if spec is None else spec.task.container.mounts
-        with_data = {each.source for each in shared_mounts(mounts) if holds_data(each)}
-        without_data = {each.source for each in mounts} - with_data
+        The managers may not know those tasks, as after a restore of their state."""
+        volumes, spec = self._backends.volumes, self.workers[task.id].spec or types.ServiceSpec()
         for name, users in (await asyncio.to_thread(volumes.all_users)).items():
             if task.id not in users:
                 continue
             for old in filter(None, map(self.workers.get, users)):
-                is_dropped = not old.is_assigned or old.task.desired_state == types.TASK_STATE_REMOVE
-                is_same_slot = (old.task.service_id, old.task.slot) == (task.service_id, task.slot)
-                is_exclusive = (is_same_slot and name not in without_data) or volumes.is_single_writer(name)
-                is_replaced = is_stop(old.task.desired_state) and is_exclusive
-                if old.task_id != task.id and (is_dropped or is_replaced):
+                is_replaced = replaces_writer(task, spec, old.task, name, is_single=volumes.is_single_writer(name))
+                if old.task_id != task.id and (is_replaced or not old.is_assigned):
                     try:
                         async with asyncio.timeout(2 * old.grace_period + CLEAN_UP_TIMEOUT):
                             await old.finished.wait()
@@ -408,3 +401,17 @@ class TaskSupervisor:
             for worker in self.workers.values()
             if worker.machine.state
         )
+
+
+def replaces_writer(
+    task: types.Task, spec: types.ServiceSpec, old: types.Task, volume: str, *, is_single: bool
+) -> bool:
+    """Whether `task` must wait for the exit of `old`, which uses the same volume. `is_single`: it allows one writer.
+
+    A cache or a read-only volume is no reason to wait for the old task of the same slot."""
+    mounts = spec.task.container.mounts
+    with_data = {each.source for each in shared_mounts(mounts) if holds_data(each)}
+    without_data = {each.source for each in mounts} - with_data
+    is_same_slot = (old.service_id, old.slot) == (task.service_id, task.slot)
+    is_exclusive = (is_same_slot and volume not in without_data) or is_single
+    return old.desired_state == types.TASK_STATE_REMOVE or (is_stop(old.desired_state) and is_exclusive)

@@ -54,6 +54,11 @@ class _DataMount:
     name: str = ""  # of a named volume; `is_volume` is for anonymous ones
 
 
+def watches_named_volumes(task: types.Task, spec: types.ServiceSpec, *, is_database: bool) -> bool:
+    """Whether the node reports the task's writes to named volumes. It does so for an undeclared, replicated service."""
+    return spec.mode.HasField("replicated") and not (is_database or task.is_application)
+
+
 class TaskWriteWatcher:
     """Watches and records where one task and its `pre_start` steps write data."""
 
@@ -151,12 +156,7 @@ class TaskWriteWatcher:
     def _volumes_that_replicas_may_share(self, launch: Launch) -> list[_DataMount]:
         """The local named volumes whose first write may decide where further replicas run."""
         facts, volumes = self._facts(), self._backends.volumes
-        if (
-            facts.spec is None
-            or not facts.spec.mode.HasField("replicated")
-            or facts.is_database
-            or facts.task.is_application
-        ):
+        if facts.spec is None or not watches_named_volumes(facts.task, facts.spec, is_database=facts.is_database):
             return []
         return [
             each

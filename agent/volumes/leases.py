@@ -39,6 +39,11 @@ def needs_lease(volume: types.Volume) -> bool:
     return volume.spec.copies.HasField("failover")
 
 
+def renewed_expiry(expiry: float, *, asked_at: float) -> float:
+    """When a lease expires after its renewal. It lasts from the request, however late the response arrives."""
+    return max(expiry, asked_at + LEASE)
+
+
 class Leases:
     """Holds this node's leases. A lease is the managers' permission, for a limited time, to use a volume or run a task.
 
@@ -118,7 +123,7 @@ class Leases:
         granted = {*response.volume_ids, *response.task_ids}
         self._leased_tasks.update(response.task_ids)
         for id_ in granted:
-            self._until[id_] = max(sent + LEASE, self._until.get(id_, 0.0))
+            self._until[id_] = renewed_expiry(self._until.get(id_, 0.0), asked_at=sent)
         await self._update_guard()
         self._granted.beat()
         if has_first:

@@ -34,6 +34,12 @@ def superseded_name(store: VolumeStore, name: str, now: float) -> str:
     return aside
 
 
+def check_usable_on(volume: types.Volume, node_id: str) -> None:
+    """Raises FailedPrecondition unless the node is the volume's primary node, and the volume is not leaving it."""
+    if volume.home.node_id != node_id or volume.home.HasField("leaving_since"):
+        raise FailedPrecondition(f"the volume {volume.spec.name} belongs to another node now, or is moving to one")
+
+
 async def activate(store: VolumeStore, volume: types.Volume, node_id: str, clock: Clock) -> None:
     """Makes the volume's directory hold the contents that the managers chose: this node's copy, its own files, or none.
 
@@ -41,8 +47,7 @@ async def activate(store: VolumeStore, volume: types.Volume, node_id: str, clock
     Raises SwarmError."""
     if not volume.home.node_id:
         return
-    if volume.home.node_id != node_id or volume.home.HasField("leaving_since"):
-        raise FailedPrecondition(f"the volume {volume.spec.name} belongs to another node now, or is moving to one")
+    check_usable_on(volume, node_id)
     async with store.lock_for_choosing_files(volume.spec.name):
         try:
             await _put_into_use(store, volume, clock)
