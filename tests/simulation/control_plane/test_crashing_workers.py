@@ -11,6 +11,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.core.controllers.progress import measure
 from orchestrator.core.queries.update_status import IN_PROGRESS
 from orchestrator.core.services.watching import WATCH_PERIOD
+from tests.support.simulations.control_plane.reports import COMPLETED
 from tests.support.simulations.control_plane.stacks import StackWorld, shop
 from tests.support.simulations.control_plane.world import Agent, World
 
@@ -137,6 +138,6 @@ def test_a_server_that_exits_with_0_fails_its_update_at_the_first_replica() -> N
     stops = {"update-order": "stop-first", "update-failure-action": "pause"}
     world = Workers({"restart-condition": "on-failure", "publish": ["80:80"], **stops})
     world.crashing_images["quits"] = 1.0
-    world.container_ends = lambda agent, task_id: world._end(agent, task_id, types.TASK_STATE_COMPLETE, "")
+    world.container_ends = lambda agent, task_id: world._end(agent, task_id, COMPLETED)
     world.update("quits")
     assert world.status.state == types.UPDATE_STATE_PAUSED and world.survivors() == 2

@@ -16,6 +16,7 @@ from tests.support.simulations.control_plane.forecasts import managers, predicte
 from tests.support.simulations.control_plane.health import findings_of
 from tests.support.simulations.control_plane.members import Members
 from tests.support.simulations.control_plane.observations import state
+from tests.support.simulations.control_plane.reports import STOPPED
 from tests.support.simulations.control_plane.world import World, service_spec
 
 
@@ -94,7 +95,7 @@ def test_a_shutdown_waits_briefly_and_only_for_a_member_that_is_starting(is_lost
     if is_lost:
         world.lose(other.node_id)
     else:
-        world._end(world.agents[other.node_id], other.id, types.TASK_STATE_SHUTDOWN, "")
+        world._end(world.agents[other.node_id], other.id, STOPPED)
     world.run(5)
     announce(world, task.node_id)
     world.run(DRAIN_GRACE_PERIOD - 1)

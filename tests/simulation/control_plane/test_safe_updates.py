@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
+from swarm.basics.clock import seconds_of
 from swarm.basics.names import STACK_LABEL
-from swarm.specs.containers.health import DEFAULT_START_TIMEOUT
 from swarm.specs.services import changed_spec, new_spec
 from swarm.specs.syntax.setting import SettingContext
 from swarm.v1 import types_pb2 as types
@@ -18,6 +18,7 @@ from orchestrator.core.controllers.stall_reason import stall_reason
 from orchestrator.core.queries.update_status import is_paused, was_rolled_back
 from orchestrator.core.services.downtime import downtime_warnings
 from orchestrator.core.store import Update, copy_of
+from tests.support.simulations.control_plane.reports import NEVER_READY, PortWait, port_wait, reported_outcome
 from tests.support.simulations.control_plane.world import Agent, World
 
 DOMAIN = {"domain": ["shop.test,port=80"]}
@@ -28,9 +29,7 @@ CAUSES = ("update", "rotation", "canary", *MOVES)
 
 
 class Shop(World):
-    """A stack with `web`, which listens on `port`, and another service. Tasks need `warm_up` seconds.
-
-    Like an agent, a node waits only if the task says so, and at most for the start timeout."""
+    """A stack with `web`, which listens on `port`, and another service. Tasks open it after `warm_up` seconds."""
 
     def __init__(self, web: dict[str, Any], other: dict[str, Any], port: int = 80, *, is_on: bool = True) -> None:
         self.port, self.warm_up = port, 0.0
@@ -55,14 +54,21 @@ class Shop(World):
             status.open_ports[:] = [self.port]
         task = self.snapshot.tasks.get(task_id) or types.Task()
         if task.HasField("upgrade") and status.state == types.TASK_STATE_FAILED:
-            status.data = types.DATA_OUTCOME_UNCHANGED  # these programs write nothing
-        expected = task.expected
-        delay = self.warm_up if status.state == types.TASK_STATE_RUNNING and expected.ByteSize() else 0.0
-        if delay > DEFAULT_START_TIMEOUT and expected.has_deadline:
-            status.ClearField("running_since")
-            self.after(DEFAULT_START_TIMEOUT, lambda: self.container_ends(agent, task_id))
+            status.data = reported_outcome(task, status, has_changed=False)  # these programs write nothing
+        super().report(agent, task_id, status)
+
+    def _advance(self, agent: Agent, task: types.Task, following: types.TaskState.ValueType) -> None:
+        wait = PortWait.RUNS
+        if following == types.TASK_STATE_RUNNING:
+            age = self.now - seconds_of(agent.tasks[task.id].at)
+            if age < self.warm_up:
+                wait = port_wait(task, self.snapshot.revisions[task.revision_id].spec, age)
+        if wait is PortWait.WAITS:
+            self._schedule_step(agent, task.id)
+        elif wait is PortWait.FAILS:
+            self._end(agent, task.id, NEVER_READY)
         else:
-            self.after(min(delay, DEFAULT_START_TIMEOUT), lambda: World.report(self, agent, task_id, status))
+            super()._advance(agent, task, following)
 
     def replace_task(self, cause: str) -> None:
         if cause == "update":

@@ -20,7 +20,6 @@ from swarm.v1.types_pb2 import (
     RESTART_CONDITION_NONE,
     RESTART_CONDITION_ON_FAILURE,
     TASK_STATE_ASSIGNED,
-    TASK_STATE_COMPLETE,
     TASK_STATE_FAILED,
     TASK_STATE_PENDING,
     TASK_STATE_READY,
@@ -40,6 +39,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.core.objects.networks import remove_network
 from orchestrator.core.store import Create, Remove, Update, copy_of, kinds
 from tests.support.simulations.control_plane.observations import current_images, status
+from tests.support.simulations.control_plane.reports import COMPLETED, CRASHED
 from tests.support.simulations.control_plane.specs import image
 from tests.support.simulations.control_plane.world import World, pausing, service_spec
 
@@ -414,21 +414,21 @@ def test_a_service_that_is_stopped_and_started_has_all_its_restarts_again() -> N
 
 
 @pytest.mark.parametrize(
-    ("condition", "state", "restarted"),
+    ("condition", "ending", "restarted"),
     [
-        (RESTART_CONDITION_NONE, TASK_STATE_FAILED, False),
-        (RESTART_CONDITION_ON_FAILURE, TASK_STATE_COMPLETE, False),
-        (RESTART_CONDITION_ON_FAILURE, TASK_STATE_FAILED, True),
+        (RESTART_CONDITION_NONE, CRASHED, False),
+        (RESTART_CONDITION_ON_FAILURE, COMPLETED, False),
+        (RESTART_CONDITION_ON_FAILURE, CRASHED, True),
     ],
 )
-def test_the_restart_condition_decides(condition, state, restarted: bool) -> None:
+def test_the_restart_condition_decides(condition, ending, restarted: bool) -> None:
     world = World(15)
     spec = service_spec(1)
     spec.task.restart.condition = condition
     web = world.create_service("web", spec)
     world.run(10)
     (task,) = world.serving(web)
-    world._end(world.agents[task.node_id], task.id, state, "")
+    world._end(world.agents[task.node_id], task.id, ending)
     world.run(20)
     assert len(world.serving(web)) == (1 if restarted else 0)
 

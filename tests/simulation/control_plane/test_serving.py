@@ -8,6 +8,7 @@ from orchestrator.api.volumes.promotion import promote
 from orchestrator.core.controllers.rebalancing import plan_moves
 from tests.support.simulations.control_plane.forecasts import predicted
 from tests.support.simulations.control_plane.members import Members
+from tests.support.simulations.control_plane.reports import HOST_RESTARTED
 from tests.support.simulations.control_plane.world import service_spec
 
 BETTER = {"container": {"image": "better"}}
@@ -31,7 +32,7 @@ def test_status_names_tasks_that_run_and_are_not_ready() -> None:
 def test_status_names_a_restarted_task_that_does_not_become_ready() -> None:
     world = Members()
     world.starts_hang, task = True, world.serving(world.db)[0]
-    world._end(world.agents[task.node_id], task.id, types.TASK_STATE_SHUTDOWN, "")  # as at a reboot
+    world._end(world.agents[task.node_id], task.id, HOST_RESTARTED)
     world.run(15)
     assert not world.problems()
     world.run(15)

@@ -8,6 +8,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.core.dispatcher.leader.nodes import NodeIntents, Ready
 from orchestrator.core.store import Update, copy_of
+from tests.support.simulations.control_plane.reports import COMPLETED
 from tests.support.simulations.control_plane.world import World
 
 
@@ -32,7 +33,7 @@ def announce(world: World, node_id: str, shutting_down: bool = True) -> None:
 def exit_with_0(world: World, service_id: str, *ports: int) -> World:
     task = world.serving(service_id)[0]
     world.agents[task.node_id].tasks[task.id].open_ports[:] = ports
-    world._end(world.agents[task.node_id], task.id, types.TASK_STATE_COMPLETE, "")
+    world._end(world.agents[task.node_id], task.id, COMPLETED)
     world.run(10)
     return world
 

@@ -20,6 +20,7 @@ from swarm.v1.types_pb2 import (
     VolumeSpec,
 )
 
+from agent.volumes.leases import needs_lease
 from orchestrator.core.store import Create, Update, copy_of, kinds
 from tests.support.simulations.control_plane.leasing import LeasingWorld
 from tests.support.simulations.control_plane.world import service_spec
@@ -80,19 +81,19 @@ class CopyingWorld(LeasingWorld):
 
     def _check_alone(self, *starting: str) -> None:
         users = {*starting, *(id_ for id_ in self.users() if self.is_awake(id_))}
-        assert len(users) < 2 or not self._is_leased(), f"{sorted(users)} use the volume at once"
+        assert len(users) < 2 or not self._may_fail_over(), f"{sorted(users)} use the volume at once"
 
     def records(self, node_id: str) -> Sequence[str]:
         disk = self.hosts[node_id].disk
         return disk.records if disk is not None else ()
 
-    def _is_leased(self) -> bool:
+    def _may_fail_over(self) -> bool:
         return self.volume.spec.copies.HasField("failover")
 
     # ---------------------------------------------------------------------------------------------------- containers
 
     def needs(self, task: Task) -> list[str]:
-        return [*super().needs(task), *([self.volume_id] if self._is_leased() else [])]
+        return [*super().needs(task), *([self.volume_id] if needs_lease(self.volume) else [])]
 
     def starts(self, task: Task) -> None:
         super().starts(task)
@@ -163,7 +164,7 @@ class CopyingWorld(LeasingWorld):
         if disk is None or node is None or not self.agents[node_id].reachable:
             return
         is_primary = disk.contents_at is None
-        held = HeldVolume(name=NAME, generation=disk.generation, leased=is_primary and self._is_leased())
+        held = HeldVolume(name=NAME, generation=disk.generation, leased=is_primary and needs_lease(self.volume))
         if disk.contents_at is not None:
             held.contents_at.CopyFrom(timestamp(disk.contents_at))
         held.compared_with = disk.compared_with

@@ -5,7 +5,7 @@
   `db:N-broken` converts and exits. `db:N-reached` also confirms a write first.
   `db:N-brief` opens its port for a moment, but answers nobody.
   `db:N-adding` only adds files, confirms a write, and exits. Other images only add files too.
-* Agents report what a new version did to its files, and restore snapshots, as `agent.tasks.data` does.
+* Agents report what a new version did to its files, and restore snapshots. `agent.tasks.data` decides that.
 * A service with the variable PASSWORD exits soon if that is not the world's password.
 * The image `slow` crashes after 20 s.
 """
@@ -16,16 +16,25 @@ from typing import Any
 
 from swarm.basics.clock import timestamp
 from swarm.basics.names import STACK_LABEL
-from swarm.specs.storage.writers import written_volumes
 from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 
+from agent.tasks.events import Exited, Report
+from agent.tasks.machine import exit_report, is_final
 from orchestrator.core.services.watching import WATCH_PERIOD
 from orchestrator.stacks.model import Stack
+from tests.support.simulations.control_plane.reports import STOPPED, compares_files, reported_outcome
 from tests.support.simulations.control_plane.stacks import StackWorld
 from tests.support.simulations.control_plane.world import Agent
 from tests.support.simulations.volumes.ordinary.drawing import PATHS
 from tests.support.simulations.volumes.ordinary.table import STANDARD_PORTS
+
+UNREADABLE = exit_report(Exited(1, "cannot read the files"))
+
+
+def writable_volumes(spec: types.ServiceSpec) -> set[str]:
+    mounts = spec.task.container.mounts
+    return {each.source for each in mounts if each.type == types.MOUNT_TYPE_VOLUME and not each.read_only}
 
 
 def service(stack: str, key: str, image: str, version: str = "", *, volume: str = "") -> types.ServiceSpec:
@@ -87,7 +96,7 @@ class DataWorld(StackWorld):
 
     def _advance(self, agent: Agent, task: types.Task, following: types.TaskState.ValueType) -> None:
         spec = self._spec(task)
-        image, volumes = spec.task.container.image, written_volumes(spec)
+        image, volumes = spec.task.container.image, writable_volumes(spec)
         if following == types.TASK_STATE_READY and self.now < self.undelivered_until:
             self._reject(agent, task, types.TASK_CAUSE_IMAGE_UNDELIVERED)
             return
@@ -96,7 +105,7 @@ class DataWorld(StackWorld):
             return
         if following == types.TASK_STATE_STARTING:
             writers = [self.snapshot.tasks[id_] for id_ in agent.running if id_ in self.snapshot.tasks]
-            second = [each.service_name for each in writers if volumes & written_volumes(self._spec(each))]
+            second = [each.service_name for each in writers if volumes & writable_volumes(self._spec(each))]
             assert not second or "SHARED=1" in spec.task.container.env, f"{spec.name} starts beside {second}"
         if following >= types.TASK_STATE_STARTING and image.startswith("db:"):
             version, _, fault = image.removeprefix("db:").partition("-")
@@ -106,7 +115,7 @@ class DataWorld(StackWorld):
                 super()._advance(agent, task, following)
                 self.after(1.0, lambda: self.container_ends(agent, task.id))
             elif fault or not 0 < int(version) == self.formats[min(volumes)]:
-                self._end(agent, task.id, types.TASK_STATE_FAILED, "cannot read the files")
+                self._end(agent, task.id, UNREADABLE)
             else:
                 super()._advance(agent, task, following)
                 self.after(0.25, lambda: self._report_port(agent, task.id))
@@ -128,10 +137,10 @@ class DataWorld(StackWorld):
     def report(self, agent: Agent, task_id: str, status: types.TaskStatus) -> None:
         if (task := self.snapshot.tasks.get(task_id)) and task.upgrade.is_undeclared and self.reports_outcomes:
             volume, before = self.formats_before.get(task_id, ("", 0))
-            has_looked = status.state in (types.TASK_STATE_RUNNING, types.TASK_STATE_FAILED)
+            has_looked = status.state == types.TASK_STATE_RUNNING or (is_final(status.state) and compares_files(status))
             status.has_only_added = has_looked and self.formats[volume] == before
         if status.state >= types.TASK_STATE_COMPLETE and (before := self.formats_before.pop(task_id, None)):
-            status.container.exit_code = 1
+            status.container.exit_code = status.container.exit_code or 1
             if task is not None and task.HasField("upgrade") and self.reports_outcomes:
                 status.data = self._conclude(task, status, *before)
         super().report(agent, task_id, status)
@@ -139,14 +148,11 @@ class DataWorld(StackWorld):
     def _conclude(self, task: types.Task, status: types.TaskStatus, volume: str, before: int) -> Any:
         fault = self._spec(task).task.container.image.partition("-")[2]
         is_reached = fault in ("reached", "adding") or (status.HasField("running_since") and fault != "brief")
-        if is_reached or status.cause == types.TASK_CAUSE_HOST_RESTARTED:
-            return types.DATA_OUTCOME_CHANGED
-        if self.formats[volume] == before:
-            return types.DATA_OUTCOME_UNCHANGED
-        if not task.upgrade.restores:
-            return types.DATA_OUTCOME_CHANGED
-        self.formats[volume] = before
-        return types.DATA_OUTCOME_RESTORED
+        has_changed = is_reached or self.formats[volume] != before
+        outcome = reported_outcome(task, status, has_changed=has_changed, is_undoable=not is_reached)
+        if outcome == types.DATA_OUTCOME_RESTORED:
+            self.formats[volume] = before
+        return outcome
 
     def _report_port(self, agent: Agent, task_id: str) -> None:
         if task_id in agent.running:
@@ -158,10 +164,10 @@ class DataWorld(StackWorld):
         agent.tasks[task.id] = status
         self.report(agent, task.id, status)
 
-    def _end(self, agent: Agent, task_id: str, state: Any, error: str) -> None:
+    def _end(self, agent: Agent, task_id: str, ending: Report) -> None:
         task = self.snapshot.tasks.get(task_id)
-        is_stopped = state == types.TASK_STATE_SHUTDOWN and task_id in agent.running
+        is_stopped = ending is STOPPED and task_id in agent.running
         if is_stopped and task is not None and task.run and not self.recently_back(agent.node_id):
             is_done = self.completions[task.service_id, task.run, task.slot]  # on a node that counted as lost
             assert self.may_interrupt or is_done, f"the migration {task.service_name} is stopped halfway"
-        super()._end(agent, task_id, state, error)
+        super()._end(agent, task_id, ending)

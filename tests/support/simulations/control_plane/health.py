@@ -17,6 +17,7 @@ from orchestrator.features.findings import Observed, all_findings
 from orchestrator.prometheus.counters import TaskCounters
 from orchestrator.prometheus.metrics import manager_page
 from tests.support.consensus import LocalConsensus
+from tests.support.simulations.control_plane.reports import COMPLETED, CRASHED
 from tests.support.simulations.control_plane.world import Agent, World, service_spec
 
 TEAM = "shop"
@@ -88,9 +89,9 @@ class Crashing(World):
 
     def _exit_later(self, agent: Agent, task: types.Task) -> None:
         loop = LOOPS[task.service_name]
-        ends = (types.TASK_STATE_COMPLETE, "") if loop.exits_with_0 else (types.TASK_STATE_FAILED, "exit code 1")
+        ending = COMPLETED if loop.exits_with_0 else CRASHED
         if self.is_broken:
-            self.after(self.rng.choice(loop.lives), lambda: self.is_broken and self._end(agent, task.id, *ends))
+            self.after(self.rng.choice(loop.lives), lambda: self.is_broken and self._end(agent, task.id, ending))
 
 
 class Site(World):

@@ -8,11 +8,15 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 
 from swarm.basics.clock import seconds_of
-from swarm.specs.scheduling.leases import LEASE, STOPPING
-from swarm.v1.types_pb2 import TASK_STATE_FAILED, TASK_STATE_SHUTDOWN, TASK_STATE_STARTING, Task, TaskState
+from swarm.basics.names import SINGLETON_LABEL
+from swarm.specs.scheduling.leases import STOPPING
+from swarm.v1.types_pb2 import TASK_STATE_STARTING, ServiceSpec, Task, TaskState
 
+from agent.tasks.events import Report
+from agent.volumes.leases import renewed_expiry
 from orchestrator.core.dispatcher.leader import leases
 from orchestrator.core.store import Remove, kinds
+from tests.support.simulations.control_plane.reports import LEASE_EXPIRED, STOPPED
 from tests.support.simulations.control_plane.world import Agent, World
 
 
@@ -44,6 +48,7 @@ class LeasingWorld(World):
         self.clock_sleeps = clock_sleeps
         self.slow_answers = 0.0  # the longest time that answers of managers may take
         self.started: dict[str, Task] = {}
+        self.singletons: set[str] = set()  # the tasks whose service has had the label ever since their start
         self.stopping: set[str] = set()
         self.killed: set[str] = set()  # the tasks whose lease expired
         super().__init__(seed, nodes=nodes)
@@ -114,6 +119,8 @@ class LeasingWorld(World):
                 self.after(0.5, lambda: self.agent_step(agent, task.id))
                 return
             self.started[task.id] = task
+            if _has_singleton_label(self.snapshot.revisions[task.revision_id].spec):
+                self.singletons.add(task.id)
             self.starts(task)
         super()._advance(agent, task, following)
 
@@ -121,26 +128,30 @@ class LeasingWorld(World):
         self._check_singletons(task.id)
 
     def _check_singletons(self, *starting: str) -> None:
+        """The user's label demands exclusion even if the managers gave the task no lease."""
         awake = (agent for agent in self.hosts_ever.values() if self.is_awake(agent.node_id))
         slots = defaultdict(list)
         for id_ in sorted({*starting, *(id_ for agent in awake for id_ in agent.running)}):
-            if (task := self.started[id_]).lease:
+            task = self.started[id_]
+            if (service := self.snapshot.services.get(task.service_id)) and not _has_singleton_label(service.spec):
+                self.singletons.discard(id_)
+            if task.lease or id_ in self.singletons:
                 slots[task.service_name, task.slot or task.node_id].append(task.node_id)
         for (name, slot), nodes in slots.items():
             assert len(nodes) == 1, f"{name}.{slot} runs twice, on {nodes}"
 
-    def _end(self, agent: Agent, task_id: str, state: TaskState.ValueType, error: str) -> None:
+    def _end(self, agent: Agent, task_id: str, ending: Report) -> None:
         revision = self.snapshot.revisions.get(self.started[task_id].revision_id) if task_id in agent.running else None
         grace = seconds_of(revision.spec.task.container.stop_grace_period) if revision is not None else 0.0
-        if state != TASK_STATE_SHUTDOWN or not grace:
-            super()._end(agent, task_id, state, error)
+        if ending is not STOPPED or not grace:
+            super()._end(agent, task_id, ending)
         elif task_id not in self.stopping:
             self.stopping.add(task_id)
             self.after(grace, lambda: self._exit(agent, task_id))
 
     def _exit(self, agent: Agent, task_id: str) -> None:
         if task_id in agent.running:
-            super()._end(agent, task_id, TASK_STATE_SHUTDOWN, "")
+            super()._end(agent, task_id, STOPPED)
 
     # -------------------------------------------------------------------------------------------------------- leases
 
@@ -166,7 +177,7 @@ class LeasingWorld(World):
             self.after(1.0, lambda: self._granted(node_id, ids, sent))
             return
         since = self.now * guard.rate if self.counts_from_answer else sent
-        guard.until |= {id_: max(guard.until.get(id_, 0.0), since + LEASE) for id_ in ids}
+        guard.until |= {id_: renewed_expiry(guard.until.get(id_, 0.0), asked_at=since) for id_ in ids}
 
     def _kill_expired(self, agent: Agent) -> None:
         if self.now < self.guards[agent.node_id].asleep_until:
@@ -174,4 +185,8 @@ class LeasingWorld(World):
         for task_id in sorted(agent.running):
             if not self._has_leases(self.started[task_id]):
                 self.killed.add(task_id)
-                self._end(agent, task_id, TASK_STATE_FAILED, "its lease expired")
+                self._end(agent, task_id, LEASE_EXPIRED)
+
+
+def _has_singleton_label(spec: ServiceSpec) -> bool:
+    return spec.labels.get(SINGLETON_LABEL) == "true"

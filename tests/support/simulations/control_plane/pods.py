@@ -9,12 +9,14 @@ from swarm.v1 import stacks_pb2 as stacks
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import Service, Task, TaskStatus
 
+from agent.tasks.events import Report
 from agent.tasks.pods import sidecar_problem
 from orchestrator.core.queries.pods import main_of, sidecars_of
 from orchestrator.core.services.update_defaults import must_stop_first
 from orchestrator.core.store import Snapshot, copy_of
 from orchestrator.core.store.states import is_serving, is_wanted
 from orchestrator.stacks.model import Stack
+from tests.support.simulations.control_plane.reports import HOST_RESTARTED, STOPPED
 from tests.support.simulations.control_plane.rules import Rules
 from tests.support.simulations.control_plane.stacks import OWN, StackWorld, version_of
 from tests.support.simulations.control_plane.world import Agent, World
@@ -128,10 +130,10 @@ class PodWorld(StackWorld):
         known = (each for each in self.snapshot.tasks.on_node(agent.node_id) if each.id in agent.tasks)
         return sidecar_problem(task, ((each, agent.tasks[each.id]) for each in known if each.partner_id == task.id))
 
-    def _end(self, agent: Agent, task_id: str, state: Any, error: str) -> None:
+    def _end(self, agent: Agent, task_id: str, ending: Report) -> None:
         for sidecar in [id_ for id_ in sorted(agent.running) if self.joined.get(id_) == task_id]:
-            self._end(agent, sidecar, types.TASK_STATE_SHUTDOWN, "")
-        super()._end(agent, task_id, state, error)
+            self._end(agent, sidecar, HOST_RESTARTED if ending is HOST_RESTARTED else STOPPED)
+        super()._end(agent, task_id, ending)
 
     def agent_sees(self, node_id: str, task_id: str) -> None:
         super().agent_sees(node_id, task_id)

@@ -13,7 +13,6 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from unittest.mock import Mock
 
-from swarm.specs.storage.writers import written_volumes
 from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import CloneVolumesRequest, CloneVolumesResponse
 from swarm.v1.stacks_pb2 import ReleaseCheck, ReleasePolicy
@@ -23,7 +22,7 @@ from orchestrator.features.delivery.clones.keeping import OnProgress
 from orchestrator.stacks.model import Stack
 from tests.soak.facts import Probe, Problem, Reading, Span, Write
 from tests.support.simulations.control_plane.clones import CloneWorld, with_database
-from tests.support.simulations.control_plane.databases import DataWorld, service
+from tests.support.simulations.control_plane.databases import DataWorld, service, writable_volumes
 from tests.support.simulations.control_plane.health import findings_of
 from tests.support.simulations.control_plane.meters import Meters
 from tests.support.simulations.control_plane.repository import Repository
@@ -96,7 +95,7 @@ class ProductionWorld(CloneWorld, DataWorld):
     def table_of(self, stack: str) -> Table | None:
         """None while the stack's database does not respond."""
         for task in self.answering(f"{stack}_db"):
-            return self.tables[task.node_id, min(written_volumes(self._spec(task)))]
+            return self.tables[task.node_id, min(writable_volumes(self._spec(task)))]
         return None
 
     def problems(self) -> list[Problem]:

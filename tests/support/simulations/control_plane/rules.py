@@ -18,6 +18,7 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_READY,
     TASK_STATE_RUNNING,
     UPDATE_ORDER_START_FIRST,
+    UPDATE_ORDER_STOP_FIRST,
     UPDATE_STATE_PAUSED,
     UPDATE_STATE_ROLLBACK_PAUSED,
     Service,
@@ -251,10 +252,10 @@ class Rules:
             and world.recently_back(other.node_id) is False
         ]
         is_shutdown = any(world.snapshot.nodes[other.node_id].description.shutting_down for other in others)
-        may_overlap = effective_update(world.snapshot, service).order == UPDATE_ORDER_START_FIRST or (
-            (service.spec.rebalance == REBALANCE_AUTO or is_shutdown or task.id in world.moved)
-            and not service.spec.update.order
-        )
+        is_moved = service.spec.rebalance == REBALANCE_AUTO or is_shutdown or task.id in world.moved
+        starts_first = effective_update(world.snapshot, service).order == UPDATE_ORDER_START_FIRST
+        named = service.spec.update.order  # the product may choose the default, but never overrule stop-first
+        may_overlap = named != UPDATE_ORDER_STOP_FIRST and (starts_first or (is_moved and not named))
         is_bounded = len(others) <= MAX_STOPPING + 1 and sum(map(is_wanted, others)) <= 1
         assert not others or (may_overlap and is_bounded), (
             f"slot {task.slot} of {task.service_name} has {len(others) + 1} containers: "

@@ -23,14 +23,11 @@ from swarm.v1.types_pb2 import (
     NODE_ROLE_WORKER,
     NODE_STATE_DOWN,
     NODE_STATE_READY,
-    TASK_CAUSE_HOST_RESTARTED,
     TASK_STATE_ACCEPTED,
     TASK_STATE_ASSIGNED,
     TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
     TASK_STATE_PREPARING,
     TASK_STATE_READY,
-    TASK_STATE_REJECTED,
     TASK_STATE_RUNNING,
     TASK_STATE_SHUTDOWN,
     TASK_STATE_STARTING,
@@ -57,6 +54,8 @@ from swarm.v1.types_pb2 import (
     VolumeSpec,
 )
 
+from agent.tasks.events import Report
+from agent.tasks.records import next_status
 from orchestrator.api.services.requests import set_stopped
 from orchestrator.core.controllers import ControlCore
 from orchestrator.core.controllers.backlog import Backlog
@@ -83,11 +82,11 @@ from orchestrator.core.volumes.removed_nodes import remember_data
 from orchestrator.manager.bootstrap import with_defaults
 from tests.support.clock import ManualClock
 from tests.support.simulations.control_plane.deliveries import Deliveries, NoLoop
+from tests.support.simulations.control_plane.reports import COMPLETED, CRASHED, HOST_RESTARTED, STOPPED, rejected
 from tests.support.simulations.control_plane.rules import Rules
 
 DOWN_AFTER = 3.0  # seconds without a heartbeat
 MAX_BUSY_ROUNDS = 1000  # rounds in a row that write something
-HOST_RESTARTED = "the host restarted"
 _STEPS = (
     TASK_STATE_ACCEPTED,
     TASK_STATE_PREPARING,
@@ -310,7 +309,7 @@ class World:
         agent = self.agents[node_id]
         self.cut(node_id)
         for task_id in sorted(agent.running):
-            self._end(agent, task_id, TASK_STATE_FAILED, HOST_RESTARTED)
+            self._end(agent, task_id, HOST_RESTARTED)
 
     def remove_node(self, node_id: str) -> bool:
         """`node rm --force` of a node that is down; its host is never heard of again."""
@@ -363,13 +362,13 @@ class World:
         if not wanted or state >= TASK_STATE_COMPLETE:
             return
         if wanted >= TASK_STATE_SHUTDOWN:
-            self._end(agent, task_id, TASK_STATE_SHUTDOWN, "")
+            self._end(agent, task_id, STOPPED)
             return
         following = next((step for step in _STEPS if step > state), None)
         if following is None or (state == TASK_STATE_READY and wanted == TASK_STATE_READY):
             return
         if following == TASK_STATE_PREPARING and self._is_bad(task):
-            self._end(agent, task_id, TASK_STATE_REJECTED, "no such image")
+            self._end(agent, task_id, rejected("no such image"))
         else:
             self._advance(agent, task, following)
 
@@ -400,23 +399,16 @@ class World:
 
     def container_ends(self, agent: Agent, task_id: str) -> None:
         if task_id in agent.running:
-            self._end(agent, task_id, TASK_STATE_FAILED, "exit code 1")
+            self._end(agent, task_id, CRASHED)
 
     def job_completes(self, agent: Agent, task: Task) -> None:
         if task.id in agent.running:
             self.completions[task.service_id, task.run, task.slot or task.node_id] += 1
-            self._end(agent, task.id, TASK_STATE_COMPLETE, "")
+            self._end(agent, task.id, COMPLETED)
 
-    def _end(self, agent: Agent, task_id: str, state: Any, error: str) -> None:
+    def _end(self, agent: Agent, task_id: str, ending: Report) -> None:
         agent.running.discard(task_id)
-        made = TaskStatus(state=state, at=timestamp(self.now), error=error)
-        if error == HOST_RESTARTED:
-            made.cause = TASK_CAUSE_HOST_RESTARTED
-        before = agent.tasks.get(task_id)
-        if before is not None and before.HasField("running_since"):
-            made.running_since.CopyFrom(before.running_since)
-            made.open_ports[:] = before.open_ports
-            made.changed_directories[:] = before.changed_directories
+        made = next_status(agent.tasks.get(task_id, TaskStatus()), ending, self.now, task_id)
         agent.tasks[task_id] = made
         self.report(agent, task_id, made)
 

@@ -7,9 +7,11 @@ from swarm.basics.clock import seconds_of
 from swarm.specs.storage.anonymous import SET_ASIDE_FOR, belongs_to, keeps_anonymous_volumes, lasting_name, most_lasting
 from swarm.v1 import types_pb2 as types
 
+from agent.tasks.inheritance import inherited_volumes_by_target
 from orchestrator.core.store import Update, copy_of
 from orchestrator.core.volumes.given_volumes import record_after_report
 from orchestrator.features.findings.storage.anonymous import anonymous_volume_findings
+from tests.support.simulations.control_plane.reports import STOPPED
 from tests.support.simulations.control_plane.world import World, service_spec
 
 PATH = "/data"
@@ -117,11 +119,9 @@ class AnonymousWorld(World):
         spec = self.snapshot.revisions[task.revision_id].spec
         if following >= types.TASK_STATE_READY and task.id not in self.mounts and keeps_anonymous_volumes(spec):
             mount = self.mounts[task.id] = types.AnonymousVolume(target=PATH)
-            for each in task.inherited:
-                if belongs_to(task, each.name):
-                    mount.CopyFrom(each)
-                elif each.taken_by == task.service_id:
-                    mount.CopyFrom(each)
+            for each in inherited_volumes_by_target(task).values():
+                mount.CopyFrom(each)
+                if not belongs_to(task, each.name):  # a rollback takes it back
                     mount.name = lasting_name(task, PATH)
                     self.disks[task.node_id][mount.name] = self.disks[task.node_id].pop(each.name)
             mount.is_unused, mount.taken_by = bool(mount.name) and spec.task.container.image == "shipping", ""
@@ -132,10 +132,10 @@ class AnonymousWorld(World):
             assert all(self.mounts[each].name != name for each in agent.running), "two tasks use one volume"
         super()._advance(agent, task, following)
 
-    def _end(self, agent, task_id, state, error) -> None:
-        if self.at_stop and state == types.TASK_STATE_SHUTDOWN and task_id in agent.running:
+    def _end(self, agent, task_id, ending) -> None:
+        if self.at_stop and ending is STOPPED and task_id in agent.running:
             self.write(self.at_stop, self.snapshot.tasks[task_id], is_noticed=False)
-        super()._end(agent, task_id, state, error)
+        super()._end(agent, task_id, ending)
         self.after(0.5, lambda: self.describe(agent.node_id))
 
     def report(self, agent, task_id, status) -> None:

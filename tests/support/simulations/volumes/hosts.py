@@ -15,6 +15,7 @@ from swarm.v1.types_pb2 import HeldVolume, NodeDescription, Successor, UsedVolum
 
 from agent.volumes.copies import About, copy_target_ids
 from agent.volumes.history import VersionHistory
+from agent.volumes.leases import needs_lease
 from agent.volumes.replication.generations import is_replaced_by, metadata_after_activation, must_keep
 from agent.volumes.replication.reporting import sort_for_truncation
 
@@ -153,7 +154,7 @@ class Host:
             had_primary = note is not None and note.volume_id
             if had_primary and (name not in held or (held[name].generation <= note.generation and not is_copied_here)):
                 held[name] = HeldVolume(name=name, volume_id=note.volume_id, generation=note.generation)
-                held[name].leased = volume.home.node_id == node_id and volume.spec.copies.HasField("failover")
+                held[name].leased = volume.home.node_id == node_id and needs_lease(volume)
                 held[name].compared_with = self.compared_with.get(name, "")
         description.volumes.extend(held.values())
         sort_for_truncation(description, declared)

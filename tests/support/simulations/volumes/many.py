@@ -2,12 +2,12 @@
 
 from collections import defaultdict
 
-from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import superseded_volume
 from swarm.rules.volume_versions import NAMESAKE, is_left_behind
 from swarm.v1.control_pb2 import MoveVolumeRequest, StayCause
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, MOUNT_TYPE_VOLUME, Volume
 
+from agent.volumes.replication.generations import check_usable_on
 from orchestrator.api.volumes.moves import move_volume
 from orchestrator.core.dispatcher.assignments.volumes import VolumeLocations
 from orchestrator.core.store.faults import STRICT
@@ -107,8 +107,7 @@ class ManyVolumes(VolumeWorld):
         host = self.hosts[agent.node_id]
         for volume in self.assigned(agent.node_id):
             if volume.spec.name in names and volume.home.node_id:
-                if volume.home.node_id != agent.node_id or volume.home.HasField("leaving_since"):
-                    raise FailedPrecondition("the volume belongs to another node")
+                check_usable_on(volume, agent.node_id)
                 host.activate(volume, self.epoch, self.now)
         self.mounts[task.id] = task.service_name, task.slot, names
         for name in names:

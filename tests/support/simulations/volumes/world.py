@@ -26,9 +26,6 @@ from swarm.v1.types_pb2 import (
     NODE_STATE_DOWN,
     NODE_STATE_READY,
     NODE_STATE_UNKNOWN,
-    TASK_STATE_FAILED,
-    TASK_STATE_REJECTED,
-    TASK_STATE_SHUTDOWN,
     TASK_STATE_STARTING,
     Contents,
     Volume,
@@ -36,6 +33,8 @@ from swarm.v1.types_pb2 import (
 )
 
 from agent.volumes.copies import About, copy_target_ids
+from agent.volumes.leases import needs_lease
+from agent.volumes.replication.generations import check_usable_on
 from orchestrator.core.dispatcher.leader.nodes import NodeIntents, Ready
 from orchestrator.core.store import Create, Store, Update, copy_of, kinds
 from orchestrator.core.store.changes import to_action
@@ -46,6 +45,7 @@ from orchestrator.features.findings.storage.volumes import volume_findings
 from orchestrator.features.findings.workloads.services import service_findings
 from orchestrator.manager.offline import Cut, cut_changes
 from tests.support.simulations.control_plane.deliveries import NoLoop
+from tests.support.simulations.control_plane.reports import LEASE_EXPIRED, STOPPED, rejected
 from tests.support.simulations.control_plane.world import DOWN_AFTER, World, service_spec
 from tests.support.simulations.volumes.hosts import Files, Host
 
@@ -224,13 +224,13 @@ class VolumeWorld(World):
         self._let_leases_expire(self.agents[node_id])
 
     def _let_leases_expire(self, agent) -> None:
-        if any(volume.spec.copies.HasField("failover") for volume in self.declared()):
+        if any(map(needs_lease, self.declared())):
             back_at = agent.back_at
             self.after(LEASE, lambda: agent.back_at == back_at and not agent.reachable and self.kill(agent))
 
     def kill(self, agent) -> None:
         for task_id in sorted(agent.running):
-            self._end(agent, task_id, TASK_STATE_FAILED, "killed")
+            self._end(agent, task_id, LEASE_EXPIRED)
 
     def heal(self, node_id: str) -> None:
         if node_id in self.agents:
@@ -277,7 +277,7 @@ class VolumeWorld(World):
             try:
                 self._provide(agent, task)
             except FailedPrecondition as error:
-                self._end(agent, task.id, TASK_STATE_REJECTED, str(error))
+                self._end(agent, task.id, rejected(str(error)))
                 return
         super()._advance(agent, task, following)
         if following == TASK_STATE_STARTING:
@@ -287,8 +287,7 @@ class VolumeWorld(World):
         host, names = self.hosts[agent.node_id], self.mounted(task.id)
         for volume in self.declared():
             if volume.spec.name in names and volume.home.node_id:
-                if volume.home.node_id != agent.node_id or volume.home.HasField("leaving_since"):
-                    raise FailedPrecondition("the volume belongs to another node")
+                check_usable_on(volume, agent.node_id)
                 host.activate(volume, self.epoch, self.now)
         for name in names:
             host.provide(name, self.now)
@@ -298,13 +297,13 @@ class VolumeWorld(World):
             assert not lacking, f"a task starts on {agent.node_id}, where {name} lacks {len(lacking)} known writes"
         self.start_count += 1
 
-    def _end(self, agent, task_id, state, error) -> None:
-        if state == TASK_STATE_SHUTDOWN and task_id in agent.running and task_id not in self.stopping:
+    def _end(self, agent, task_id, ending) -> None:
+        if ending is STOPPED and task_id in agent.running and task_id not in self.stopping:
             self.stopping.add(task_id)
             agent.busy.add(task_id)
             self.after(SLOW_STOP, lambda: self.agent_step(agent, task_id))
             return
-        super()._end(agent, task_id, state, error)
+        super()._end(agent, task_id, ending)
         if agent.node_id in self.hosts:
             self.report_volumes(agent.node_id)
 

@@ -5,7 +5,6 @@ Like the agent, it asks the product which files are data. So it is under test, a
 
 from dataclasses import dataclass, field
 
-from swarm.specs.containers.health import start_timeout
 from swarm.specs.storage.anonymous import (
     belongs_to,
     lasting_name,
@@ -13,13 +12,15 @@ from swarm.specs.storage.anonymous import (
     owner_of_anonymous,
     set_aside_name,
 )
-from swarm.specs.storage.roles import DATABASE_PORTS, has_no_start_timeout, runs_database
+from swarm.specs.storage.roles import DATABASE_PORTS, runs_database
 from swarm.specs.storage.writers import data_directories, image_volume, is_data_file, may_hold_data
+from swarm.specs.templates import in_slot
 from swarm.v1 import types_pb2 as types
 from swarm.v1.types_pb2 import AnonymousVolume
 
 from agent.tasks.inheritance import inherited_volumes_by_target
-from agent.tasks.readiness import is_start_timeout_over
+from agent.tasks.writes import watches_named_volumes
+from tests.support.simulations.control_plane.reports import PortWait, port_wait, reported_outcome
 from tests.support.simulations.volumes.hosts import Files, Host
 from tests.support.simulations.volumes.ordinary.ledger import Slot
 from tests.support.simulations.volumes.ordinary.programs import NAMED, OF_IMAGE, ON_SERVER, Program, Storage
@@ -55,7 +56,7 @@ class Container:
 
     def __post_init__(self) -> None:
         for each in self.spec.task.container.mounts:
-            self.sources[each.target] = each.source.replace("{{.Task.Slot}}", str(self.task.slot))
+            self.sources[each.target] = in_slot(each.source, self.task.service_name, self.task.slot)
         for path in self.paths(*OF_IMAGE):
             if may_hold_data(image_volume(path)):
                 has_image_files = self.program.paths[path] is Storage.IMAGE_FILES
@@ -197,20 +198,12 @@ class Container:
 
         status.changed_directories[:] = sources(Storage.DIRECTORY, self._directories(is_database=True) & self.changed)
         status.network_directories[:] = sources(Storage.NFS_DIRECTORY, self._directories(is_database=self._is_database))
-        is_watched = not (self._is_database or self.task.is_application)
+        is_watched = watches_named_volumes(self.task, self.spec, is_database=self._is_database)
         status.written_volumes[:] = sources(Storage.VOLUME, self.changed) if is_watched else ()
         status.project_files[:] = [f"{path}/file" for path in self.task.project_paths if path in self.changed]
         if status.state >= types.TASK_STATE_COMPLETE and self.task.HasField("upgrade"):
-            is_unchanged = not self.changed and status.cause != types.TASK_CAUSE_HOST_RESTARTED
-            status.data = types.DATA_OUTCOME_UNCHANGED if is_unchanged else types.DATA_OUTCOME_CHANGED
+            status.data = reported_outcome(self.task, status, has_changed=bool(self.changed))
 
-    def awaits_port(self) -> bool:
-        expected = self.task.expected
-        return bool(expected.ports or (expected.awaits_routes and self.spec.routes))
-
-    def is_late(self, now: float) -> bool:
-        """Whether its start timeout is over."""
-        timeout = max(start_timeout(self.spec), self.task.expected.least_timeout)
-        return not has_no_start_timeout(self.task) and is_start_timeout_over(
-            timeout, now - self.started_at, now - self.last_write
-        )
+    def port_wait(self, now: float) -> PortWait:
+        """What its agent does if it has opened no port by now."""
+        return port_wait(self.task, self.spec, now - self.started_at, now - self.last_write)

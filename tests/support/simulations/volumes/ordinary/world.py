@@ -8,19 +8,24 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from functools import partial
+from itertools import product
 from math import inf
 
 from swarm.basics.clock import seconds_of
 from swarm.basics.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
 
+from agent.tasks.events import Report
+from agent.tasks.supervisor import replaces_writer
+from agent.volumes.leases import needs_lease
 from orchestrator.core.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.core.dispatcher.leader.nodes import Down, NodeIntents
 from orchestrator.core.store import Decision
 from orchestrator.features.findings import Observed, all_findings
 from tests.support.simulations.control_plane.leader import Leader
 from tests.support.simulations.control_plane.leasing import LeasingWorld
-from tests.support.simulations.control_plane.world import HOST_RESTARTED, World
+from tests.support.simulations.control_plane.reports import HOST_RESTARTED, NEVER_READY, STOPPED, PortWait
+from tests.support.simulations.control_plane.world import World
 from tests.support.simulations.volumes.hosts import Files, Host
 from tests.support.simulations.volumes.many import ManyVolumes
 from tests.support.simulations.volumes.ordinary import table
@@ -163,7 +168,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
             World.heal(self, node_id)
             return
         for task_id in sorted(agent.running):
-            self._end(agent, task_id, types.TASK_STATE_FAILED, "it has left the swarm")
+            self._end(agent, task_id, Report(types.TASK_STATE_FAILED, error="it has left the swarm"))
         self.join(node_id)
         self.guard(*self.agents.keys() - self.guards.keys())
 
@@ -193,7 +198,7 @@ class StorageWorld(ManyVolumes, LeasingWorld):
 
     def needs(self, task: types.Task) -> list[str]:
         volumes = filter(None, map(self.snapshot.volumes.by_name, self.mounted(task.id)))
-        return [*super().needs(task), *(each.id for each in volumes if each.spec.copies.HasField("failover"))]
+        return [*super().needs(task), *(each.id for each in volumes if needs_lease(each))]
 
     def agent_sees(self, node_id: str, task_id: str) -> None:
         if task_id in self.boxes and task_id in self.snapshot.tasks and node_id in self.up():
@@ -218,13 +223,11 @@ class StorageWorld(ManyVolumes, LeasingWorld):
 
     def _has_old_writer(self, box: Container) -> bool:
         """An agent waits for the stopping tasks that its task replaces as a user of a volume."""
-        for old in (each for each in self.running() if each.host is box.host and each.program is box.program):
-            is_dropped = old.task.desired_state == types.TASK_STATE_REMOVE
-            is_replaced = old.task.desired_state > types.TASK_STATE_RUNNING and (
-                old.slot == box.slot or box.paths(Storage.SINGLE_WRITER)
-            )
-            volumes = (path for path, storage in box.program.paths.items() if storage not in BIND_MOUNTS)
-            if (is_dropped or is_replaced) and any(box.shares(path, old) for path in volumes):
+        volumes = {path: storage for path, storage in box.program.paths.items() if storage not in BIND_MOUNTS}
+        for old, (path, storage) in product(self._on(box.host), volumes.items()):
+            if box.shares(path, old) and replaces_writer(
+                box.task, box.spec, old.task, box.sources[path], is_single=storage is Storage.SINGLE_WRITER
+            ):
                 return True
         return False
 
@@ -237,14 +240,14 @@ class StorageWorld(ManyVolumes, LeasingWorld):
         for path in box.paths(Storage.ANONYMOUS) if box.program.fills else ():
             if not box.read(path):
                 self._write_file(box, path, box.program.files_in(path)[-1], is_confirmed=False)
-        if fault is Fault.HANGS and box.awaits_port():
+        if fault is Fault.HANGS and box.port_wait(box.started_at) is not PortWait.RUNS:
             for path in box.program.paths:
                 self._write_file(box, path, self.rng.choice(box.program.files_in(path)), is_confirmed=False)
-            if not box.is_late(self.now):
+            if (wait := box.port_wait(self.now)) is PortWait.WAITS:
                 self._look_again(agent, task, 5.0)
                 return False
-            if task.expected.has_deadline:
-                self._end(agent, task.id, types.TASK_STATE_FAILED, "its port is closed")
+            if wait is PortWait.FAILS:
+                self._end(agent, task.id, NEVER_READY)
                 return False
         if fault is not Fault.HANGS:
             box.open_port(self.now)
@@ -399,17 +402,17 @@ class StorageWorld(ManyVolumes, LeasingWorld):
             self.boxes[task_id].set_aside(self.written_at, self.now)
         super().agent_step(agent, task_id)
 
-    def _end(self, agent, task_id: str, state, error: str) -> None:
+    def _end(self, agent, task_id: str, ending: Report) -> None:
         box = self.boxes[task_id] if task_id in agent.running else None
-        if box is not None and (state != types.TASK_STATE_SHUTDOWN or task_id in self.stopping):
-            self.tell(f"    {box} ends on {box.host.name} {error}")
-            if state == types.TASK_STATE_SHUTDOWN:
+        if box is not None and (ending is not STOPPED or task_id in self.stopping):
+            self.tell(f"    {box} ends on {box.host.name} {ending.error}")
+            if ending is STOPPED:
                 self.write(task_id, agent.node_id)  # many programs save as they stop
-            if error == HOST_RESTARTED:
+            if ending is HOST_RESTARTED:
                 self.at_boot[box.host].append(box)
             else:
                 box.set_aside(self.written_at, self.now)
-        super()._end(agent, task_id, state, error)
+        super()._end(agent, task_id, ending)
 
     # --------------------------------------------------------------------------------------------------------- checks
 
