@@ -241,3 +241,14 @@ def test_no_mix_of_drains_constraints_moves_and_outages_loses_a_write(seed: int)
     world.run(300)
     assert [len(world.places(each)) for each in services] == [1, 2, 2]
     assert not any(each.HasField("namesake") for each in world.declared())
+
+
+def test_the_volumes_of_a_slot_move_from_two_nodes_to_a_third() -> None:
+    world = ManyVolumes()
+    world.leave("n1", "rows")
+    world.leave("n2", "files")
+    world.move("rows", "n3")
+    world.move("files", "n3")
+    db = world.start("db", "rows", "files")
+    world.run(120)
+    assert (world.home("rows"), world.home("files"), world.places(db)) == ("n3", "n3", {1: "n3"})

@@ -26,12 +26,6 @@ def test_a_history_of_each_main_kind_of_storage_loses_nothing() -> None:
 
 
 @pytest.mark.slow
-def test_the_volumes_of_a_slot_move_from_two_nodes_to_a_third() -> None:
-    story = "\n".join(play(13300148).story)
-    assert "node.hostname==n3'] s_forge" in story and "forge:1) starts on n3" in story
-
-
-@pytest.mark.slow
 def test_the_last_replica_of_a_database_finds_the_volume_that_no_other_replica_has_taken() -> None:
     story = "\n".join(play(13500134).story)
     assert "scale to 1 s_mongo3" in story and "mongo:4) starts on n4" in story
