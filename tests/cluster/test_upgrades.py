@@ -281,7 +281,7 @@ def check_cleanup_waits(lab: TestLab) -> None:
     status = " ".join(eventually(lambda: lab.swarmctl("status")).split())
     begins_at = cleanup_begins_at(cluster(lab))
     assert begins_at == pytest.approx(time.time() + CLEANUP_DELAY, abs=3600)
-    assert f"- The limits of garbage begin at {show_time(begins_at, '')}." in status
+    assert f"- Automatic clean-up begins at {show_time(begins_at, '')}." in status
     assert "the managers then remove old images (garbage-s" in status
     assert f"swarm update --label-rm {CLEANUP_LABEL}" in status
 

@@ -44,7 +44,7 @@ def test_the_volume_of_an_image_follows_its_slot(lab: TestLab, tmp_path: Path) -
         assert inside("cat /data/dump; ls /site") == ["dump"] * number + ["index"]
     eventually(lambda: len(volumes()) == 2)  # the second upload is as large as the first, and newer
     said = status()
-    assert "stops each task before the next one starts" in said and "-image.before-" in said
+    assert "stops the old task before a new one starts" in said and "-image.before-" in said
     lab.swarmctl("service", "stop", "store")
     eventually(lambda: not lab.running("store"))
     lab.swarmctl("volume", "prune", "--all", "--force")

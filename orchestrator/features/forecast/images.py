@@ -15,7 +15,7 @@ from orchestrator.features.forecast.playing import Play
 def image_effects(play: Play) -> Iterator[Effect]:
     """Yields an effect for each named image that only the lost nodes keep."""
     for name in sorted({name for name, _ in images_only_on(play.before, set(filter(play.is_lost, play.node_ids)))}):
-        advice = "keep the means to build them again, or push them to a registry"
+        advice = "keep the sources to build it again, or push it to a registry"
         yield Effect(type="image", name=name, outcome=NEEDS_PERSON, reason="no other node keeps it", advice=advice)
 
 

@@ -146,7 +146,7 @@ def _why_task_must_not_stop(task: types.Task, holding: Sequence[BlockingSlot]) -
     if name not in [each.name for each in holding]:
         return f"{name} must not stop yet, because {first.name} has only just started"
     command = swarmctl("service rebalance {}", task.service_name)
-    return f"their quorum cannot do without {some_of([each.name for each in holding])}; to separate them: {command}"
+    return f"a quorum would lose its majority without {some_of([each.name for each in holding])}; to separate them: {command}"
 
 
 def _describe_remaining_work(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[str]:

@@ -110,7 +110,7 @@ def _why_no_ready_task(play: Play, service: types.Service, problem: str) -> tupl
     if not play.has_quorum:
         return "the managers would have no quorum", MORE_MANAGERS
     if image := missing_image(play.after, service.spec.task):
-        return f"no other node has its image {image}", f"{swarmctl('status')} says why the image has no second holder"
+        return f"no other node has its image {image}", f"{swarmctl('status')} says why no second node keeps it"
     return problem or "no other node can run it", swarmctl("service explain {}", service.spec.name)
 
 

@@ -53,7 +53,7 @@ def _data_effect(play: Play, data: NodeData) -> Effect:
     if data.is_directory:
         effect.reason, effect.advice = "only its host has these files", "keep the files in a volume with copies"
     elif data.is_remnant:
-        effect.reason = "this is all that is left of it"
+        effect.reason = "only this node still has files of it"
     elif data.is_superseded:
         effect.reason = "no other node has its replaced contents, and a drain does not move them"
     elif not data.must_leave and not data.services:
@@ -158,7 +158,8 @@ def _advice_to_fail_over_together(play: Play, volume: types.Volume, ahead: types
     for each in (volume, ahead):
         if each.spec.copies.before:
             command = swarmctl("volume update --before {} --after {} {}", "", "", each.spec.name)
-            return f"copy them in one freeze: {origin_of(before, each.spec.labels).lasting(command)}"
+            command = origin_of(before, each.spec.labels).lasting(command)
+            return f"remove the --before and --after commands, so that both are copied at one instant: {command}"
     return _advice_for_copies(play, ahead)
 
 

@@ -169,7 +169,7 @@ def test_the_removal_of_its_node_neither_rewinds_nor_empties_a_member(user: User
     lose(user.world, host)
     (down,) = found(user.terminal, "node:down")
     warning = down.advice.partition("swarmctl")[0]
-    assert "first follow the advice for shop_data-" in warning and "give up the data" in warning
+    assert "first recover shop_data-" in warning and "give up the data" in warning
 
     assert "`swarmctl status`" in user.says(f"node rm --force {host}")
     user.world.run(120)

@@ -38,7 +38,7 @@ def test_a_blocked_node_is_left_and_returns_later_after_a_relapse(seed: int) -> 
         hosts.blocked = {"n1"}
         world.run(11)
         assert hosts.out() == hosts.ever_unfit == {"n1"} and endpoints(world, web) == {"n2", "n3"}
-        assert "carry no TCP. It counts as down" in said(world, "n1")
+        assert "carry no TCP. The swarm treats it as down" in said(world, "n1")
         world.run(30)
         assert len(world.serving(web)) == 3 and not world.agents["n1"].running
         hosts.blocked = set()

@@ -44,7 +44,7 @@ def test_a_clone_on_a_full_disk_is_named_and_stays_for_seven_days() -> None:
     assert not begin_cleanup(world.snapshot, begins_at - 1)
     assert world._volumes(world.home) == {"shop_data", "pr_data"} and serving(world, "pr_db") == [1]
     (found,) = cleanup_findings(world.snapshot)
-    assert found.note and "remove clones on short disks, with their data (pr)." in found.problem
+    assert found.note and "remove clones on nearly full disks, with their data (pr)." in found.problem
 
     world._api(begin_cleanup(world.snapshot, begins_at))
     world.run(30)

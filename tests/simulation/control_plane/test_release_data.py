@@ -447,7 +447,7 @@ def test_a_release_whose_tasks_keep_crashing_is_no_target_of_a_requested_rollbac
     world.run(140)
     assert world.releases[1].is_crashing and "shop_worker keeps crashing" in world.releases[1].error
     (found,) = findings(world)
-    assert (found.kind, found.name) == ("crashing", "shop_worker") and "release 2 does not count" in found.problem
+    assert (found.kind, found.name) == ("crashing", "shop_worker") and "release 2 has not succeeded" in found.problem
     world.release_of(forum("C", db="db:2", worker="bad"))
     assert world.releases[-1].restores == 2, "an automatic one goes no further than to what ran before"
     assert (version_of(world.service("worker").spec), world.running("shop_db")) == ("B", [("db:2", "")])

@@ -156,7 +156,9 @@ def test_a_task_waits_for_its_volume_while_no_node_can_take_it_from_a_drained_on
         world.set_availability(other, AVAILABILITY_PAUSE)
     world.set_availability(primary, AVAILABILITY_DRAIN)
     world.run(3600)
-    assert f"its volume data is on {primary}, which is drained; continue elsewhere with its data" in waits(world, db)
+    assert f"its volume data is on {primary}, which is drained; move it to another node with its data" in waits(
+        world, db
+    )
     assert [task.node_id for task in world.serving(db)] == [primary]
     world.rules.at_rest(world)
     world.set_availability(primary, AVAILABILITY_ACTIVE)

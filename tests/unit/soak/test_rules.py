@@ -186,7 +186,7 @@ def test_7_advice_helps_and_does_no_harm(code, remains, failed, words):
     ("text", "command"),
     [
         ("start swarmd there. If the host is lost: swarmctl node rm --force w1", "node rm --force w1"),
-        ("read `swarmctl service logs a`, or return: swarmctl service rollback a. Then wait", "service rollback a"),
+        ("read `swarmctl service logs a`, or roll back: swarmctl service rollback a. Then wait", "service rollback a"),
         ("swarmctl service move a.1 NODE (takes the volume along)", "service move a.1 m3"),
         ("swarmctl volume restore data < ARCHIVE", ""),
         ("correct it with `swarmctl service update`", ""),

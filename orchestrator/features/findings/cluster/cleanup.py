@@ -25,10 +25,14 @@ def cleanup_findings(snapshot: Snapshot) -> Iterator[Finding]:
     garbage = garbage_beyond_limits(snapshot, begins_at)
     images = [each.name for image in garbage.images for each in image.names[-1:]]
     clones = [each.spec.name for each in snapshot.table(kinds.STACK) if node_short_of_disk(snapshot, each)]
-    going = {"old images": images, "old tags": garbage.names, "clones on short disks, with their data": sorted(clones)}
+    going = {
+        "old images": images,
+        "old tags": garbage.names,
+        "clones on nearly full disks, with their data": sorted(clones),
+    }
     listed = "; ".join(f"{what} ({some_of(names, NAMED)})" for what, names in going.items() if names)
     problem = (
-        f"The limits of garbage begin {when}. As things stand, the managers then remove {listed or 'nothing'}. "
+        f"Automatic clean-up begins {when}. If nothing changes, the managers then remove {listed or 'nothing'}. "
         "Hosts also limit their old images and the logs of exited tasks"
     )
     advice = (

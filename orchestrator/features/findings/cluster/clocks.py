@@ -21,12 +21,13 @@ def future_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     for service in sorted(filter(is_scheduled, snapshot.services), key=lambda each: each.spec.name):
         if not service.removing and is_ahead(until := _skips_until(service, now), now):
             when = show_time(until, service.spec.schedule.time_zone)
-            problem = f"skips its runs until {when}, because it has run for those times already"
+            problem = f"skips its runs until {when}, because it already ran them while a clock was ahead"
             yield finding("service", service.spec.name, "runs-ahead", problem, _CHECK + "wait", severity=NOTE)
     for subject in backup_subjects(snapshot):
         if is_ahead(date := seconds_of(subject.backup.contents_at), now):
             problem = (
-                f"has a backup dated {show_time(date, '')}. New ones get later dates, so the retention keeps fewer"
+                f"has a backup dated {show_time(date, '')}, which is in the future. "
+                "New backups get even later dates, so fewer of them are kept"
             )
             advice = _CHECK + "wait for that date, or choose another target"
             if isinstance(subject, Volume):

@@ -50,15 +50,15 @@ def _type_and_name_of(snapshot: Snapshot, fault: Fault) -> tuple[str, str]:
 
 def _set_aside_finding(snapshot: Snapshot, fault: Fault) -> Finding:
     type_, name = _type_and_name_of(snapshot, fault)
-    problem, advice = f"is set aside, because {fault.step} fails on it ({fault.error})", REPORT_BUG_ADVICE
+    problem, advice = f"is skipped by the managers, because {fault.step} fails on it ({fault.error})", REPORT_BUG_ADVICE
     if type_ == "service":
         problem += ": its tasks keep running, but it may get no new ones"
-        advice = f"an update of the service may end it. {REPORT_BUG_ADVICE}"
+        advice = f"an update of the service may avoid the error. {REPORT_BUG_ADVICE}"
         if (service := snapshot.services.by_name(name)) and service.previous_revision_id:
             rollback = swarmctl("service rollback {}", name)
-            advice = f"an update may end it; to undo the last one: `{rollback}`. {REPORT_BUG_ADVICE}"
+            advice = f"an update may avoid the error; to undo the last one: `{rollback}`. {REPORT_BUG_ADVICE}"
     elif type_ == "volume":
-        problem += ": it may not move or fail over"
+        problem += ": it might not move or fail over"
     elif fault.kind is None:
         problem = f"On the leader, {fault.step} fails ({fault.error})"
     elif type_ == "swarm":
@@ -101,13 +101,14 @@ def _not_compared_finding(name: str, compared: Compared) -> Finding:
     """The finding for a manager whose state was not compared with the leader's.
 
     If they run different versions, it stays a note, because that is normal during an upgrade of any length."""
-    problem = f"has a state that was not compared with the leader's: {compared.why}"
+    what = "has a copy of the swarm's state that was not compared with the leader's"
+    problem = f"{what}: {compared.why}"
     if compared.is_other_version:
         advice = "the leader compares it when both run the same version"
     elif compared.misses < MISSES_FOR_WARNING:
         advice = "the leader tries each minute"
     else:
-        problem = f"has a state that was not compared with the leader's in {compared.misses} attempts: {compared.why}"
+        problem = f"{what} in {compared.misses} attempts: {compared.why}"
         advice = f"a difference would go unnoticed; check its host with `{swarmctl('doctor')}`, or restart swarmd there"
         return finding("manager", name, "not-compared", problem, advice)
     return finding("manager", name, "not-compared", problem, advice, severity=NOTE)

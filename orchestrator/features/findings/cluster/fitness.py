@@ -41,9 +41,9 @@ def unfit_finding(snapshot: Snapshot, node: Node) -> Finding | None:
         if reason := _REASONS_TO_STAY_IN_SERVICE.get(unfit.spared):
             problem += f", because {reason}"
     elif node.description.HasField("fault"):
-        problem += ". It counts as down until that has ended"
+        problem += ". The swarm treats it as down until it works again"
     else:
-        problem = f"works again after it was unfit ({why_unfit(node)}), but still counts as down"
+        problem = f"works again after it was unfit ({why_unfit(node)}), but is still treated as down"
         advice = "wait: it returns within two minutes"
     severity = CRITICAL if unfit.spared else WARNING
     found = finding("node", name, UNFIT, problem, advice, severity=severity, since=seconds_of(unfit.since))
@@ -61,6 +61,6 @@ def _repair_advice(snapshot: Snapshot, node: Node) -> str:
     ports = MESH_PORTS if ingress is not None and ingress.encrypted else f"UDP port {port}"
     return (
         f"open {ports} between all hosts, also in the provider's firewall. "
-        f"If `{swarmctl('doctor')}` finds no closed port, only TCP is lost: "
+        f"If `{swarmctl('doctor')}` finds no closed port, the tunnels drop only TCP packets: "
         "check that host's `nft list ruleset bridge`, and try `ethtool -K INTERFACE tx off` there"
     )

@@ -73,7 +73,7 @@ def _image_usages(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
 def _other_usages(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
     issued = snapshot.cluster.certificates if snapshot.cluster is not None else ()
     valid = sum(seconds_of(each.expires_at) > now for each in issued)
-    advice = f"issue fewer or shorter-lived ones, and wait until others expire; `{swarmctl('swarm ca --rotate')}` ends them all"
+    advice = f"issue fewer or shorter-lived ones, and wait until others expire; `{swarmctl('swarm ca --rotate')}` revokes all"
     yield LimitUsage("certificates", "certificates of users and servers", valid, MAX_CERTIFICATES, advice)
 
     for name, what, used, limit, command in (
@@ -83,7 +83,7 @@ def _other_usages(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
     ):
         yield LimitUsage(name, what, used, limit, f"remove those that you no longer need: {command}")
 
-    advice = f"end those that you no longer need: {swarmctl('source rm STACK')}"
+    advice = f"stop following those that you no longer need: {swarmctl('source rm STACK')}"
     for team_id, count in sorted(Counter(each.team_id for each in snapshot.table(kinds.SOURCE)).items()):
         name = "sources" if (team := snapshot.teams.get(team_id)) is None else f"sources/{team.spec.name}"
         yield LimitUsage(name, "stacks that follow a repository", count, MAX_SOURCES, advice)

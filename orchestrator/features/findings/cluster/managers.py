@@ -46,7 +46,7 @@ def manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iter
         return
     if not consensus.leader_id and not lost_managers(consensus):
         problem = "The managers have no leader, so the swarm cannot be changed and replaces no tasks"
-        advice = "if this lasts, see on their hosts why: /var/lib/swarm/logs/manager.log"
+        advice = "if this lasts, read the log on their hosts: /var/lib/swarm/logs/manager.log"
         yield finding("manager", "", "no-leader", problem, advice, severity=CRITICAL)
     if consensus.leader_id and observed.has_just_started:
         problem = "The managers have just started, and do not know yet whether the nodes and services work"
@@ -98,11 +98,12 @@ def advice_for_lost_host(snapshot: Snapshot, node_id: str) -> str:
     data = "the data that only that host has"
     if idle:
         data += f" in {some_of(idle)}"
+    last_step = f"{'remove' if idle else 'replace or remove'} the node, and give up {data}: {commands}"
     if names:
         fail_over = all(copy_that_takes_over(snapshot, volume_named(snapshot, name)) for name in names)
-        first = "wait for the failover of" if fail_over else "follow the advice for"
-        return f"first {first} {some_of(names)}. Then give up {data}: {commands}"
-    return f"give up {data}: {commands}" if idle else commands
+        first = "wait for the failover of {}" if fail_over else "recover {} on another node"
+        return f"first {first.format(some_of(names))}. Then {last_step}"
+    return last_step if idle else commands
 
 
 def _unreachable_manager_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterator[Finding]:
@@ -124,7 +125,7 @@ def _unreachable_manager_findings(snapshot: Snapshot, observed: Observed, now: f
             if snapshot.cluster is not None and snapshot.cluster.spec.autolock:
                 advice = "it may wait for the unlock key. Run there: " + swarmctl("swarm unlock")
             else:
-                advice = "see on that host why it does not run: /var/lib/swarm/logs/manager.log"
+                advice = "its host is up, so read the manager's log there: /var/lib/swarm/logs/manager.log"
         else:
             final = advice_for_lost_host(snapshot, node_id) if left >= needed else _TO_RECOVER
             moved = advice_for_changed_address(snapshot, node) if node is not None and consensus.leader_id else ""
@@ -161,8 +162,8 @@ def _non_voter_findings(snapshot: Snapshot, consensus: ConsensusStatus, now: flo
             "manager",
             node_name(node),
             "without-vote",
-            f"{what}, so it protects the swarm from no failure",
-            f"see on that host why: /var/lib/swarm/logs/manager.log. To cancel the promotion: {demote}",
+            f"{what}, so it does not yet help the swarm to survive a failure",
+            f"read the log on that host: /var/lib/swarm/logs/manager.log. To cancel the promotion: {demote}",
             severity=WARNING if now - since > JOIN_GRACE_PERIOD else NOTE,
             since=since,
         )

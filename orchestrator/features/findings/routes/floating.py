@@ -42,7 +42,7 @@ def floating_findings(snapshot: Snapshot) -> Iterator[Finding]:
             implied = (
                 () if cluster.spec.proxy.constraints else DEFAULT_CONSTRAINTS
             )  # the first constraint replaces them
-            advice = "leave it out: " + swarmctl(
+            advice = "stop using that node as a proxy: " + swarmctl(
                 "swarm update --proxy-constraint {}", [*implied, f"node.id!={node.id}"]
             )
             problem = f"cannot hold the floating address: {reason}"
@@ -68,7 +68,7 @@ def _holder_findings(snapshot: Snapshot, addresses: str, holders: Sequence[Node]
         )
         yield finding("swarm", "", DOUBLED, problem, advice, severity=CRITICAL)
     elif not holders:
-        advice = "only a node with a healthy proxy and keepalived can; see the problems of the proxy nodes"
+        advice = "a node needs a healthy proxy and keepalived to hold it; see the problems of the proxy nodes"
         yield finding("swarm", "", UNHELD, f"no node holds {addresses}", advice, severity=CRITICAL)
     elif not alive:
         names = node_references(snapshot, (node.id for node in holders))

@@ -55,7 +55,7 @@ def _forgeable_constraint_findings(snapshot: Snapshot, cluster: Cluster) -> Iter
     """Yields a note if a worker could make itself a proxy, because the constraints use only what nodes report."""
     if has_possible_impostor(snapshot, cluster):
         forgeable = forgeable_constraints(cluster)
-        problem = f"Proxies are chosen by their own reports: {FORGEABLE.format(' and '.join(forgeable))}"
+        problem = f"The proxy constraints use only what nodes say about themselves: {FORGEABLE.format(' and '.join(forgeable))}"
         label = swarmctl("node update --label-add KEY=VALUE NODE")
         replace = swarmctl("swarm update --proxy-constraint-rm {} --proxy-constraint node.labels.KEY==VALUE", forgeable)
         advice = f"label each proxy node with `{label}`; then: {replace}"

@@ -25,6 +25,6 @@ def gap_findings(snapshot: Snapshot) -> Iterator[Finding]:
             "stack",
             stack,
             "ignored-protection",
-            f"runs without what its files ask for at {some_of(sorted(names))}",
-            "correct the files as the warnings of their deployment say, and deploy them again",
+            f"runs without a protection that its files ask for, at {some_of(sorted(names))}",
+            "follow the warnings that the deployment printed for these settings, and deploy the files again",
         )

@@ -53,7 +53,7 @@ def crashing_finding(
     """The finding for a service whose crashes made `release` fail. `running` says how many of its tasks run."""
     name = service.spec.name
     advice = swarmctl("service logs --all {}", name) + _rollback_advice(snapshot, service, now)
-    problem = f"keeps failing ({running}), so release {release.number} does not count as served"
+    problem = f"keeps failing ({running}), so release {release.number} has not succeeded"
     errors = (
         each.status.error
         for each in sorted(snapshot.tasks.of_service(service.id), key=_newest_first_key)
@@ -84,5 +84,5 @@ def _rollback_advice(snapshot: Snapshot, service: Service, now: float) -> str:
         return ""
     with suppress(SwarmError):
         if roll_back_service(snapshot, service, service.meta.version, now, ids=str).changes:  # nothing is stored
-            return ", or return: " + swarmctl("service rollback {}", service.spec.name)
+            return ", or roll back: " + swarmctl("service rollback {}", service.spec.name)
     return ""

@@ -20,7 +20,7 @@ def unfinished_findings(snapshot: Snapshot) -> Iterator[Finding]:
         )
         if is_isolated(snapshot.cluster):
             problem += ". Tasks on its new hosts reach nothing outside, and schedules do not fire"
-        yield finding("swarm", "", "standby", problem, f"in a test, leave it so; {RESUME}")
+        yield finding("swarm", "", "standby", problem, f"if you are only testing the restore, do nothing; {RESUME}")
     for service in sorted((each for each in snapshot.services if not each.removing), key=lambda each: each.spec.name):
         name, stop = service.spec.name, service.restore_stop
         if stop.volume and not stop.HasField("until"):

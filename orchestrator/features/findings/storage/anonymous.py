@@ -40,7 +40,7 @@ def _stop_first_findings(snapshot: Snapshot, service: Service) -> Iterator[Findi
             "service",
             service.spec.name,
             "stops-first",
-            f"stops each task before the next one starts, because that continues with its anonymous volume at {path}",
+            f"stops the old task before a new one starts, because the new task takes over its anonymous volume at {path}",
             f"if each task may start without these files: {origin_of(snapshot, service.spec.labels).lasting(command)}",
             severity=NOTE,
         )
@@ -59,8 +59,8 @@ def _set_aside_findings(snapshot: Snapshot, service: Service) -> Iterator[Findin
             "service",
             service.spec.name,
             "files-set-aside",
-            "writes to a VOLUME where its image has files of its own, and each task starts with only those; "
-            f"what was written last is in {shown}",
+            "writes to a VOLUME that its image fills with files, so each new task starts with only the image's files; "
+            f"the last writes are in {shown}",
             "to keep such writes, mount a named volume; if you no longer need these: "
             + swarmctl("volume rm {}", [name for name, _ in found[:MAX_NAMED]]),
             severity=NOTE,

@@ -82,7 +82,9 @@ def backup_set_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for _, (first, *others) in backup_groups(snapshot):
         if others and (why := first.backup.set_problem):
             name, rest = first.spec.name, some_of([each.spec.name for each in others])
-            problem = f"was not backed up at one instant with {rest}, so a restore would mix moments: {why}"
+            problem = (
+                f"was not backed up at one instant with {rest}, so their data may not match after a restore: {why}"
+            )
             advice = "remove the cause; then: " + swarmctl("volume backups --now {}", name)
             yield finding("volume", name, "backup-partial", problem, advice)
 

@@ -22,7 +22,7 @@ from orchestrator.core.volumes.homes import CompleteCopy, copies_of, is_lost, re
 from orchestrator.features.findings.finding import NOTE, STEP, WARNING, finding
 
 MENTIONED_FOR = 86400.0  # seconds for which a repaired difference is mentioned
-REPAIR_ADVICE = "a later round repairs the copy; check the disks of these nodes and of the primary node"
+REPAIR_ADVICE = "the swarm repairs the copy by itself; check the disks of these nodes and of the primary node"
 
 
 class _ComparisonResult(NamedTuple):
@@ -97,7 +97,8 @@ def _advice_to_check_kept_files(snapshot: Snapshot, name: str, result: _Comparis
     node, kept = node_reference(snapshot, result.node), result.kept[0]
     when = f"when {node} is back: " if result.node.status.state == NODE_STATE_DOWN else ""
     return (
-        f"{when}the damage may be in the volume itself, so unpack these two archives and compare the files of the first: "
+        f"{when}the damage may be in the volume itself, so save both versions, "
+        "and compare each file in kept.tar with the one in volume.tar: "
         f"`{swarmctl('volume backup --node {} {} > kept.tar', node, kept)}`, "
         f"`{swarmctl('volume backup {} > volume.tar', name)}`. "
         f"If the volume's version is the damaged one, put the file back with `{swarmctl('cp FILE SERVICE:PATH')}`. "
@@ -135,4 +136,4 @@ def _describe_last_comparison(copy: CompleteCopy) -> str:
     finished, began = seconds_of(copy.held.comparison.finished_at), seconds_of(copy.held.comparison.began_at)
     if finished:
         return f"its copy on {node_name(copy.node)} since {show_time(finished, '')}"
-    return f"all of its copy on {node_name(copy.node)}, although that began at {show_time(began, '')}"
+    return f"all of its copy on {node_name(copy.node)}, although the comparison began at {show_time(began, '')}"

@@ -39,10 +39,12 @@ def advice_to_restore_data(snapshot: Snapshot, service: Service) -> str:
         return ""
     rollback = swarmctl("service rollback --to {} {}", number, name)
     if quorum_of(service.spec):
-        return f", or return, if the program's manual lets the earlier version open the data of this one: {rollback}"
+        return (
+            f", or roll back, if the program's manual says that the earlier version can open the new data: {rollback}"
+        )
     other = _UNLESS_MEMBER if group_of(snapshot, service.spec) else ", or"
     if not (restores := _restore_commands(snapshot, service, number)):
-        return f"{other} restore a backup of its data, which lacks all later writes, and return: {rollback}"
+        return f"{other} restore a backup of its data, which lacks all later writes, and roll back: {rollback}"
     commands = " && ".join((swarmctl("service stop {}", name), *restores, rollback, swarmctl("service start {}", name)))
     return f"{other} return to the snapshot, which lacks all later writes: {commands}"
 

@@ -38,7 +38,7 @@ def ignored_contents_findings(snapshot: Snapshot) -> Iterator[Finding]:
                 "volume",
                 name,
                 "contents-ignored",
-                f"has contents on {shown} that do not count, because the managers did not put them there",
+                f"has files on {shown} that the swarm ignores, because the managers did not put them there",
                 discard if quorum_of(service.spec) else advice + discard,
                 severity=NOTE,
             )

@@ -20,7 +20,7 @@ def project_file_findings(snapshot: Snapshot) -> Iterator[Finding]:
                 "service",
                 service.spec.name,
                 "writes-to-image",
-                f"has written {some_of(files)} among the files of its image, and loses that at the next update or restart",
-                f"first save the data (`{swarmctl('cp TASK:PATH DIRECTORY')}`), then replace the mount of the project with a "
-                "volume for the data; if it may be lost, remove the mount",
+                f"has written {some_of(files)} outside of any volume, and loses that at the next update or restart",
+                f"first save the data (`{swarmctl('cp TASK:PATH DIRECTORY')}`), then replace the bind mount with a "
+                "volume for the data; if you do not need the data, remove the mount",
             )

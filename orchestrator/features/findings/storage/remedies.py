@@ -143,10 +143,10 @@ def _warning_of_loss(snapshot: Snapshot, volume: Volume, found: Sequence[Candida
     risks = (MAY_REPLICATE if may_be_member(snapshot, volume) else "") + others
     if not risks and not _is_lost(snapshot, volume):
         return ""
-    loss = "tasks lose the writes that the chosen contents lack"
+    loss = "lose the writes that are missing from the copy or backup that you use"
     if any(each.node is None for each in filter(_is_usable, found)) and _stack_with_backup_sets(snapshot, volume):
         loss += ", and a restore of the stack loses the later writes of all its volumes"
-    subject = f"{risks}Its" if risks else "its"
+    subject = f"{risks}You" if risks else "you"
     return f"{subject} {loss}. To accept that: "
 
 

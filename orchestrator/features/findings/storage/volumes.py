@@ -249,7 +249,7 @@ def slow_copies_finding(snapshot: Snapshot, volume: types.Volume, copies: types.
     possible, wanted = seconds_of(report.shortest_interval), seconds_of(copies.every) or DEFAULT_COPY_INTERVAL
     if not copies.count or report.problem or possible <= wanted:
         return None
-    problem = f"gets a copy only every {duration(possible)}, not every {duration(wanted)}, because its rounds are slow"
+    problem = f"gets a copy only every {duration(possible)}, not every {duration(wanted)}, because copying takes long"
     command = swarmctl("volume update --every {} {}", duration(60 * math.ceil(1.25 * possible / 60)), name)
     command = origin_of(snapshot, volume.spec.labels).lasting(command)
     advice = f"give its nodes faster disks, or accept older copies: {command}"

@@ -57,7 +57,8 @@ from orchestrator.features.findings.storage.remedies import (
 )
 
 _MISSING_PATH_ADVICE = (
-    "mount its disk, or bring the files back. Or start empty, on that host: mkdir -p DIRECTORY && touch DIRECTORY"
+    "mount its disk, or bring the files back. "
+    "To start with an empty directory, run on that host: mkdir -p DIRECTORY && touch DIRECTORY"
 )
 
 
@@ -89,7 +90,7 @@ def advise(snapshot: Snapshot, task: Task, spec: TaskSpec, remedy: Remedy) -> st
     match remedy.kind:
         case Remedy.KIND_NODE_UNUSABLE if node is not None and node.status.state == NODE_STATE_READY:
             on_node = _slot_data_on_node(snapshot, task, spec, data)
-            advice = f"continue {_options_with_node_up(snapshot, task, service, node, on_node)}"
+            advice = _options_with_node_up(snapshot, task, service, node, on_node)
         case Remedy.KIND_NODE_UNUSABLE if volume.home.node_id:
             advice = f"{back}. Or continue elsewhere: {remedy_commands(snapshot, volume)}"
         case Remedy.KIND_NODE_UNUSABLE:
@@ -152,10 +153,10 @@ def _options_with_node_up(
     )
     # Only its directories keep its volumes from moving, so these need not be given up.
     without = (
-        "with its volumes, but without its directories" if release.of_directories and names else "without its data"
+        "with its volumes, but without its host directories" if release.of_directories and names else "without its data"
     )
-    last = f"{without}{'; ' if warning else ': '}{warning}{release.of_directories or release.of_all}"
-    return ", or ".join((*_options_that_keep_data(snapshot, task, service, node, may_move=may_move), last))
+    last = f"start it {without}{'; ' if warning else ': '}{warning}{release.of_directories or release.of_all}"
+    return ". Or ".join((*_options_that_keep_data(snapshot, task, service, node, may_move=may_move), last))
 
 
 def _commands_without_node(snapshot: Snapshot, service: Service, data: SlotData, release: _SlotDataOnNode) -> str:
@@ -213,13 +214,14 @@ def _options_that_keep_data(
 ) -> Iterator[str]:
     """The ways to continue with the data of a node that is up."""
     if may_move:
-        yield f"elsewhere with its data: {swarmctl('service move {} NODE', _move_reference(snapshot, task))}"
+        yield f"move it to another node with its data: {swarmctl('service move {} NODE', _move_reference(snapshot, task))}"
     if node.spec.availability in (AVAILABILITY_DRAIN, AVAILABILITY_PAUSE):
-        yield f"there: {swarmctl('node update --availability active {}', node_reference(snapshot, node))}"
+        activate = swarmctl("node update --availability active {}", node_reference(snapshot, node))
+        yield f"let that node run tasks again: {activate}"
     elif allow := command_to_allow_node(service, node):
-        yield f"there: {origin_of(snapshot, service.spec.labels).lasting(allow)}"
+        yield f"allow it to run on that node: {origin_of(snapshot, service.spec.labels).lasting(allow)}"
     elif not may_move:
-        yield "there: make that node fit for it"
+        yield "remove what keeps it from running on that node"
 
 
 def _volume_references(snapshot: Snapshot, task: Task, service: Service, names: Sequence[str]) -> Iterator[str]:

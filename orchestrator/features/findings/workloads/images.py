@@ -79,5 +79,5 @@ def _variant_findings(snapshot: Snapshot, image: Image, variant: ImageVariant, n
     elif asked:
         yield finding("image", name, "image-one-holder", problem, f"swarmd's log on {names} says why it has no copy")
     else:
-        advice = "add a node, or make one ready, active, up to date and with room on its disk"
+        advice = "a second copy needs another node that is ready, active and up to date, and has free disk space"
         yield caused_by(causes, finding("image", name, "image-one-holder", problem, advice))

@@ -51,6 +51,6 @@ def _memory_advice(snapshot: Snapshot, service: Service, limit: int) -> str:
     name, origin = service.spec.name, origin_of(snapshot, service.spec.labels)
     if limit:
         command = swarmctl("service update --limit-memory {}m {}", -(-2 * limit >> 20), name)
-        return f"if it has no leak: {origin.lasting(command)}"
+        return f"unless it leaks memory, raise the limit: {origin.lasting(command)}"
     command = swarmctl("service update --reserve-memory SIZE {}", name)
-    return f"its host had too little. Limit the services there, or reserve what it needs: {origin.lasting(command)}"
+    return f"its host ran out of memory. Set limits for the services there, or reserve what it needs: {origin.lasting(command)}"

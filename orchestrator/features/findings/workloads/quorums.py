@@ -62,4 +62,4 @@ def _advice_to_allow_other_nodes(snapshot: Snapshot, members: Sequence[QuorumMem
             if not all(each.allows(node) for each in by_name):
                 allow = origin_of(snapshot, service.spec.labels).lasting(command_to_allow_node(service, node))
                 return f"a constraint keeps them off {node_name(node)}. To remove it: {allow}"
-    return "they need another active node that meets their constraints, and no shared volume"
+    return "add or activate another node that meets their constraints, and give each member its own volume"

@@ -61,8 +61,9 @@ def _missing_target_finding(service: types.Service, seen: Unscraped) -> Finding:
         "service",
         service.spec.name,
         "not-scraped",
-        f"{state}: Prometheus has the settings of an earlier release, or changed ones",
-        "an administrator renews them, with the same flags as before: " + swarmctl("monitoring enable"),
+        f"{state}: Prometheus has the settings of an earlier release, or someone has edited them",
+        "an administrator can reset them with this command and the same flags as before: "
+        + swarmctl("monitoring enable"),
         severity=NOTE if seen.is_direct else WARNING,
         since=seen.since,
     )

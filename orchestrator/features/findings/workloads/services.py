@@ -303,9 +303,9 @@ def _routes_in_maintenance(spec: types.ServiceSpec) -> list[str]:
 def _closed_path_findings(spec: types.ServiceSpec) -> Iterator[Finding]:
     if closed := list(filter(is_closed, spec.routes)):
         problem = (
-            f"answers 503 at {some_of([route_name(each) for each in closed])}, in place of a guarded route that is gone"
+            f"answers 503 at {some_of([route_name(each) for each in closed])}, because its protected route was removed"
         )
-        advice = f"give the path a route again; or, to open it: {opening_command(spec, closed)}"
+        advice = f"give the path a route again; or, to open it without protection: {opening_command(spec, closed)}"
         yield finding("service", spec.name, "closed-path", problem, advice, severity=NOTE)
 
 

@@ -368,7 +368,7 @@ def test_a_lost_volume_must_be_replaced_before_it_can_join_the_others() -> None:
     snapshot, volumes = apart(node(1, down=True), node(2, copy_at=1000.0))
     said = advice_for(snapshot, volumes)
     assert (
-        "its volume data is on w1, which is down; bring the node back. Or continue elsewhere: its tasks lose the writes"
+        "its volume data is on w1, which is down; bring the node back. Or continue elsewhere: you lose the writes"
         in said
     )
     assert "To accept that: swarmctl volume promote data" in said

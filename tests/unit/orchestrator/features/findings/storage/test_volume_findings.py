@@ -25,7 +25,8 @@ def test_a_lost_primary_is_critical_and_the_remedy_is_named() -> None:
     (lost,) = found(node("w1", down=True), node("w2", copied=90), volume())
     assert (lost.severity, lost.kind, lost.problem) == ("critical", "home-lost", LOST)
     assert lost.advice == (
-        "bring the node back. Or continue elsewhere: its tasks lose the writes that the chosen contents lack. To accept that: "
+        "bring the node back. Or continue elsewhere: you lose the writes that are missing from the copy or backup "
+        "that you use. To accept that: "
         "swarmctl volume promote rows (continues from the copy of 2023-11-14 22:11 UTC on w2)"
     )
     (lost,) = found(node("w1", down=True), node("w2"), volume(failover=True))
