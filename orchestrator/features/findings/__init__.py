@@ -66,7 +66,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
     """Runs all checks, and returns their findings, the most urgent first. `now` is the wall-clock time."""
     faults = observed.own_faults
     found: list[Finding] = []
-    for subject, check in _checks(snapshot, observed, now).items():
+    for subject, check in _checks_by_subject(snapshot, observed, now).items():
         with faults.guard(f"{STEP} with {subject}"):
             found += check()  # an exception keeps the earlier ones
     with faults.guard(f"{STEP} with dependencies"):
@@ -82,7 +82,9 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
     return with_teams(snapshot, most_urgent_first(once.values()))
 
 
-def _checks(snapshot: Snapshot, observed: Observed, now: float) -> dict[str, Callable[[], Iterable[Finding]]]:
+def _checks_by_subject(
+    snapshot: Snapshot, observed: Observed, now: float
+) -> dict[str, Callable[[], Iterable[Finding]]]:
     """All checks, by a description of their subject. Users see that description if the check raises."""
     return {
         "unfit nodes": lambda: fitness_findings(snapshot),

@@ -27,6 +27,7 @@ _DOWN: Sequence[tuple[str, Kind]] = (
 
 
 def cause(type_: str, name: str, kind: Kind | OpenKind) -> FindingKey:
+    """A reference to the finding with this type, name and kind, for use as the cause of another finding."""
     return FindingKey(type=type_, name=name, kind=kind)
 
 
@@ -66,14 +67,17 @@ def causes_of_all(parts: Iterable[Causes]) -> Causes:
 
 
 def identity_of(found: Finding | FindingKey) -> tuple[str, str, str]:
+    """The type, name and kind, which identify a finding within one list."""
     return found.type, found.name, found.kind
 
 
 def with_listed_causes(findings: Sequence[Finding]) -> list[Finding]:
-    """The findings, with only those causes that are problems in this list, each once. It copies what it changes."""
+    """Returns the findings without duplicate causes, and without causes that are notes or are not in this list.
+
+    The arguments are not changed."""
     problems = {identity_of(each) for each in findings if not each.note}
 
-    def pruned(found: Finding) -> Finding:
+    def without_unlisted_causes(found: Finding) -> Finding:
         kept = {key: each for each in found.causes if (key := identity_of(each)) in problems}
         copy = Finding()
         copy.CopyFrom(found)
@@ -83,4 +87,4 @@ def with_listed_causes(findings: Sequence[Finding]) -> list[Finding]:
             copy.short_problem, copy.cause_has_advice = "", False
         return copy
 
-    return [pruned(each) if each.causes else each for each in findings]
+    return [without_unlisted_causes(each) if each.causes else each for each in findings]

@@ -30,7 +30,7 @@ class Dates:
         self._written = dict(self._dates)
 
     def stamp(self, findings: Iterable[Finding], now: float) -> None:
-        """Sets `since` in the findings that lack it.
+        """Sets `since` in the findings that lack it, to the time at which this manager first saw them.
 
         A crash loop keeps its first date, even when its first tasks are removed from the task history."""
         for each in findings:

@@ -22,7 +22,7 @@ CRITICAL = "critical"  # a service, data or the control of the swarm is lost, or
 WARNING = "warning"
 NOTE = "note"
 SEVERITIES = (CRITICAL, WARNING, NOTE)
-STEP = "the search for problems"  # for faults
+STEP = "the search for problems"  # how a message names this code if a check raises
 
 # `tests/simulation/advice/test_kinds.py` says for each kind how its advice is tried.
 Kind = Literal[
@@ -47,7 +47,8 @@ Kind = Literal[
     "replicas-differ", "renamed-host", "shared-name", "invalid-label", "not-scraped",
     "bad-expression", "no-monitoring", "slow-responses",
 ]  # fmt: skip
-OpenKind = NewType("OpenKind", str)  # one that has a port or a role in it, or that an agent or an issuer reports
+# A kind that is not listed above, because it has a port or a role in it, or comes from an agent or a certificate issuer.
+OpenKind = NewType("OpenKind", str)
 
 type Key = tuple[str, str, str]  # identifies a problem
 type ReadingKey = tuple[str, str]  # the id of a service, and which of its expressions
@@ -61,7 +62,7 @@ class Requests(NamedTuple):
     errors: int  # of these responses
     closed: int  # further requests, which got no response
     blamed: frozenset[str]  # ids of the revisions that caused the failures
-    is_silent: bool  # the proxies made all these responses
+    is_silent: bool  # no task answered, so the proxies made all these responses
 
     @property
     def total(self) -> int:
@@ -91,7 +92,7 @@ class FailedScrape(NamedTuple):
 
 
 class Unscraped(NamedTuple):
-    """A service with the label `prometheus.port` that Prometheus does not scrape through the agents.
+    """A service with the label `prometheus.port` whose metrics Prometheus fails to read through the agents, or does not try to.
 
     Times are wall-clock times."""
 

@@ -127,7 +127,7 @@ class Observer:
     async def watch_start(self, knows_nodes: Callable[[], bool]) -> None:
         """Sets `Observed.has_just_started` until the nodes have reported what happened while no manager ran.
 
-        A change of the leader among running managers leaves no gap, so this runs only once in a process."""
+        If the leader only changes among running managers, no report is missed. So this runs only once in a process."""
         self._has_just_started = True
         while not knows_nodes():  # no event announces it
             await sleep_about(START_INTERVAL)
@@ -148,9 +148,10 @@ class Observer:
                 await watch.next_within(DATES_IDLE)
 
     async def update_dates(self) -> None:
-        """Forgets the dates of findings that are over.
+        """Records the dates of new findings, and forgets those of findings that are over.
 
-        Without a leader, or just after its start, a manager cannot tell that a problem is over."""
+        A manager forgets none without a leader, or just after its start, because it cannot tell then that a problem is
+        over."""
         is_informed = bool(self._consensus.leadership().leader_id) and not self._has_just_started
         found = await self.findings()
         if is_informed:
@@ -170,7 +171,7 @@ class Observer:
         """Probes unresponsive nodes to find the cause. Each round probes up to MAX_EXAMINED nodes, in rotation."""
         while True:
             await sleep_about(SILENCE_INTERVAL)
-            addresses = self._silent_nodes()
+            addresses = self._addresses_of_silent_nodes()
             self._silences = {id_: found for id_, found in self._silences.items() if id_ in addresses}
             chosen = [*sorted(addresses.keys() - self._silences.keys()), *self._silences][:MAX_EXAMINED]
             for id_, found in zip(
@@ -179,10 +180,10 @@ class Observer:
                 self._silences.pop(id_, None)
                 self._silences[id_] = found
 
-    def _silent_nodes(self) -> dict[str, str]:
-        """The addresses of the nodes that are silent, by their ids.
+    def _addresses_of_silent_nodes(self) -> dict[str, str]:
+        """The addresses of the nodes that are unresponsive for an unknown reason, by node id.
 
-        Empty on a follower, because its leader answers `status`."""
+        Empty on a follower that has a leader, because the leader answers `status`."""
         snapshot, leadership = self._store.snapshot(), self._consensus.leadership()
         if leadership.leader_id and not leadership.is_leader:
             return {}

@@ -24,21 +24,21 @@ _ROUTING_KINDS = ("no-proxy", "address-unheld", "address-doubled", "proxy-dns") 
 
 
 class Scope(NamedTuple):
-    """A stack and its services, or a single service. In that case, `stack` is empty."""
+    """What `swarmctl status NAME` is about: a stack and its services, or a single service with an empty `stack`."""
 
     services: Sequence[Service]
     stack: str = ""
 
     @property
     def backup_name(self) -> str:
-        """The name under which the status lists its backups."""
+        """The name under which the status lists the backups of this stack or service."""
         return self.stack or self.services[0].spec.labels.get(STACK_LABEL) or self.services[0].spec.name
 
 
 def find_scope(snapshot: Snapshot, reference: str) -> Scope:
-    """The service with this name, else the stack with this name, else the service whose id begins so.
+    """Looks for a service with this name, then for a stack with this name, then for a service with this id prefix.
 
-    Raises NotFound, InvalidArgument (ambiguous)."""
+    Raises NotFound, or InvalidArgument if the reference is ambiguous."""
     if not snapshot.services.named(reference) and reference in stack_names(snapshot):
         return Scope(services_of(snapshot, reference), reference)
     try:
@@ -53,8 +53,8 @@ def findings_in_scope(
 ) -> list[Finding]:
     """The findings about the scope's objects and the nodes that run its tasks, and all their causes.
 
-    It also keeps the findings that say why the list may be incomplete or outdated."""
-    subjects, stacks = _subjects_of(snapshot, scope), stack_names(snapshot)
+    The result also has the findings that say why the list may be incomplete or outdated."""
+    subjects, stacks = _objects_in_scope(snapshot, scope), stack_names(snapshot)
     names = {service.spec.name for service in scope.services}
     tasks = (task for service in scope.services for task in snapshot.tasks.of_service(service.id))
     nodes = {snapshot.nodes.name_of(task.node_id) for task in tasks if is_wanted(task)}
@@ -76,10 +76,10 @@ def findings_in_scope(
                 return any(each.spec.name in names for each in users_of(snapshot, volume_named(snapshot, found.name)))
         return (found.type, found.name) in subjects
 
-    return _with_causes(findings, list(filter(concerns_scope, findings)))
+    return _chosen_findings_with_causes(findings, list(filter(concerns_scope, findings)))
 
 
-def _subjects_of(snapshot: Snapshot, scope: Scope) -> set[tuple[str, str]]:
+def _objects_in_scope(snapshot: Snapshot, scope: Scope) -> set[tuple[str, str]]:
     """The types and names of the stack, and of its services with their certificates, networks and images."""
     subjects = {("stack", scope.stack), ("source", scope.stack)}
     for service in scope.services:
@@ -94,7 +94,7 @@ def _subjects_of(snapshot: Snapshot, scope: Scope) -> set[tuple[str, str]]:
     return subjects
 
 
-def _with_causes(findings: Sequence[Finding], chosen: list[Finding]) -> list[Finding]:
+def _chosen_findings_with_causes(findings: Sequence[Finding], chosen: list[Finding]) -> list[Finding]:
     """The chosen findings, their causes, and the causes of those, in the order of `findings`."""
     by_identity = {identity_of(each): each for each in findings}
     kept = set(map(identity_of, chosen))

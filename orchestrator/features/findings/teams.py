@@ -34,6 +34,7 @@ HARMFUL_NODE_KINDS = _NODE_ADVICE.keys()
 
 
 def member_of(team: str) -> Peer:
+    """A caller who is an ordinary member of this team, for asking what the team may see."""
     return Peer(team, Role.USER, "", teams=frozenset({team}))
 
 
@@ -49,8 +50,8 @@ def visible_findings(snapshot: Snapshot, findings: Sequence[Finding], caller: Pe
     """The findings that the caller may see.
 
     A team member sees the findings of the member's teams, and some findings of the nodes that run their tasks. A member
-    also sees if the list may be incomplete, because that may hide problems of the team. A finding whose causes the member
-    may not see is a problem of its own."""
+    also sees if the list may be incomplete, because that may hide problems of the team. If the member may not see the causes
+    of a finding, that finding is shown as a separate problem."""
     if not is_team_member(caller):
         return list(findings)
     sight = Sight(snapshot, caller)

@@ -20,7 +20,7 @@ def image_effects(play: Play) -> Iterator[Effect]:
 
 
 def failed_fetches(play: Play, services: Sequence[Service]) -> list[Effect]:
-    """The effects of images that a node failed to fetch, if the service's volumes would fail over to that node."""
+    """Returns an effect for each image that a service would need after a failover, but that the new node has failed to pull."""
     effects: dict[str, Effect] = {}
     for service in services:
         for node in _new_primary_nodes(play, service):

@@ -1,7 +1,7 @@
 """Decides whether a node may be stopped or removed now. `node reboot` and `node replace` wait for that.
 
-It also lists the tasks, volume copies and image copies that the swarm lacks. It counts ready tasks, so it also protects
-a database that replicates itself, whose forecast is "unknown".
+A `Shortage` describes tasks, volume copies or image copies that the swarm lacks. The check counts ready tasks, so it also
+protects a database that replicates itself, whose forecast is "unknown".
 """
 
 from collections.abc import Iterator, Sequence
@@ -41,20 +41,20 @@ def maintenance_of(snapshot: Snapshot, node: types.Node, consensus: ConsensusSta
     """The tasks and copies that the swarm lacks, and the reasons why the node must not stop yet.
 
     `now` is the wall-clock time."""
-    copies, images = list(_missing_copies(snapshot, node)), list(_missing_images(snapshot, node))
+    copies, images = list(_missing_volume_copies(snapshot, node)), list(_missing_image_copies(snapshot, node))
     last_ones = [each.problem for each in (*copies, *images) if each.involves_node]
     return Maintenance(
         shortages=[*_missing_tasks(snapshot, node), *copies, *images],
         holds=[*_reasons_not_to_stop(snapshot, node, consensus, now), *last_ones],
-        remains=[*_describe_remaining_work(snapshot, node, now), *last_ones],
+        remains=[*_describe_tasks_and_data_left(snapshot, node, now), *last_ones],
         is_up=node.status.state == types.NODE_STATE_READY and not node.description.shutting_down,
         voters=sorted(set(voters(consensus)) - lost_managers(consensus)),
         refusal=why_not_replace(snapshot, node),
-        slow_tasks=_slow_tasks(snapshot, node, now),
+        slow_tasks=_tasks_with_long_grace_period(snapshot, node, now),
     )
 
 
-def _slow_tasks(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[SlowTask]:
+def _tasks_with_long_grace_period(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[SlowTask]:
     tasks = () if node.status.state == types.NODE_STATE_DOWN else snapshot.tasks.on_node(node.id)
     running = (task for task in tasks if task.status.state == types.TASK_STATE_RUNNING)
     slow = sorted((task for task in running if grace_period_of(snapshot, task) > LONG_GRACE_PERIOD), key=name_of_task)
@@ -83,7 +83,7 @@ def _missing_tasks(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
             yield Shortage(id=service.id, missing=missing, problem=problem, involves_node=service.id in here)
 
 
-def _missing_copies(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
+def _missing_volume_copies(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
     others = sum(map(can_receive, snapshot.nodes)) - 1
     for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda each: each.spec.name):
         home, wanted = volume.home, min(volume.spec.copies.count, others)
@@ -108,7 +108,7 @@ def _missing_copies(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
         )
 
 
-def _missing_images(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
+def _missing_image_copies(snapshot: Snapshot, node: types.Node) -> Iterator[Shortage]:
     for image in sorted(catalog.table(snapshot), key=lambda each: each.id):
         for variant in image.variants:
             can_return = any(each.confirmed and each.node_id in snapshot.nodes for each in variant.holders)
@@ -149,7 +149,7 @@ def _why_task_must_not_stop(task: types.Task, holding: Sequence[BlockingSlot]) -
     return f"a quorum would lose its majority without {some_of([each.name for each in holding])}; to separate them: {command}"
 
 
-def _describe_remaining_work(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[str]:
+def _describe_tasks_and_data_left(snapshot: Snapshot, node: types.Node, now: float) -> Iterator[str]:
     staying = {each.task.id: each.why_stays for each in drained_tasks(snapshot, node, now)}
     for each in data_of_node(snapshot, node):
         if each.must_leave:

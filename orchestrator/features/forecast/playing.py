@@ -1,7 +1,7 @@
-"""Runs the control loop on a changed snapshot, under a virtual clock, until it has nothing left to do.
+"""Simulates the loss of nodes: runs the real control loop on a changed snapshot, under a virtual clock, until it is idle.
 
-The agents are ideal: they start and stop tasks, and compare and move volumes, at once. Only a missing image keeps a task
-from starting. But a task that is stopping already may use its whole grace period.
+The simulated agents start and stop tasks, and compare and move volumes, at once. Only a missing image keeps a task from
+starting. But a task that is stopping already may use its whole grace period.
 """
 
 import random
@@ -25,9 +25,9 @@ from orchestrator.core.store.task_table import slot_key
 from orchestrator.core.volumes.contents import contents_reported_by
 from orchestrator.core.volumes.homes import report_of, volumes_with_primary
 
-HORIZON = 600.0  # seconds that are played after the longest failover time
+SIMULATED_TIME = 600.0  # seconds that are simulated after the longest failover time
 MAX_ROUNDS = 1000
-MIN_STEP = 0.05  # of the time played so far, so that a frequent job costs few rounds before a late failover
+MIN_STEP = 0.05  # of the time simulated so far, so that a frequent job costs few rounds before a late failover
 
 
 def change_to_mark_down(node: types.Node, now: float) -> Change:
@@ -74,9 +74,10 @@ def _stop_deadlines_on_other_nodes(snapshot: Snapshot, node_ids: Collection[str]
 
 
 class _FixedImageHolders(ImageHolders):
-    """A stand-in that never changes the holders of images.
+    """Replaces the controller that chooses which nodes keep each image, and does nothing.
 
-    No agent fetches an image here, so new holders would change nothing. And each image's timer would cost a round."""
+    No simulated agent fetches an image, so its choices would change nothing. And each image's timer would cost a pass of
+    the loop."""
 
     def step(self, snapshot: Snapshot, now: float) -> list[Change]:
         return []
@@ -107,29 +108,30 @@ class Play:
         return node_id in self.node_ids and not _is_up(self.after, node_id)
 
     def run(self, changes: Sequence[Change]) -> None:
-        self._commit(changes)
+        """Applies the scenario's changes, and simulates the reaction. Without a quorum, only expiring leases have an effect."""
+        self._apply_changes(changes)
         if self.has_quorum:
             self._run_until_idle()
         else:
-            self._commit(list(self._fail_tasks_with_leases()))
+            self._apply_changes(list(self._fail_tasks_with_leases()))
 
     def shut_down(self, marks: Sequence[Change]) -> None:
         """Simulates a clean shutdown: applies `marks`, lets the managers replace the tasks, then marks the nodes down.
 
         Managers on these nodes still vote while the tasks are replaced."""
-        self._commit(marks)
+        self._apply_changes(marks)
         self._run_until_idle()
         self.run([change_to_mark_down(self.after.nodes[node_id], self.now) for node_id in self.node_ids])
 
     def _run_until_idle(self) -> None:
         volumes = [each for each in self.before.table(kinds.VOLUME) if each.home.node_id in self.node_ids]
-        end = self.now + HORIZON + max((seconds_of(each.spec.copies.failover) for each in volumes), default=0.0)
-        end = max([end, *(at + HORIZON for at in self._stops_at.values())])
+        end = self.now + SIMULATED_TIME + max((seconds_of(each.spec.copies.failover) for each in volumes), default=0.0)
+        end = max([end, *(at + SIMULATED_TIME for at in self._stops_at.values())])
         for _ in range(MAX_ROUNDS):
             decision = self._core.decide(self.after, self.now, self.now)
-            self._commit(decision.changes)
-            reports = [*self._task_reports(), *self._move_report()]
-            self._commit(reports)
+            self._apply_changes(decision.changes)
+            reports = [*self._simulate_task_reports(), *self._simulate_volume_move_reports()]
+            self._apply_changes(reports)
             if decision.changes or reports:
                 continue
             wake_at = earliest([decision.wake_at, *self._stops_at.values()])
@@ -138,7 +140,7 @@ class Play:
             self.now = max(wake_at, self.now + MIN_STEP * (self.now - self.began))
         self.is_complete = False
 
-    def _commit(self, changes: Sequence[Change]) -> None:
+    def _apply_changes(self, changes: Sequence[Change]) -> None:
         if not changes:
             return
         self.after, effects = apply_changes(self.after, changes, Stamp(self.after.index + 1, timestamp(self.now)))
@@ -152,7 +154,7 @@ class Play:
             elif service_id in self._down_since:
                 self.outages[service_id] = self.now - self._down_since.pop(service_id)
 
-    def _task_reports(self) -> Iterator[Change]:
+    def _simulate_task_reports(self) -> Iterator[Change]:
         due = {id_ for id_, at in self._stops_at.items() if at <= self.now}
         self._stops_at = {id_: at for id_, at in self._stops_at.items() if id_ not in due}
         changed, self._changed = sorted((self._changed | due) - self._stops_at.keys()), set()
@@ -160,20 +162,20 @@ class Play:
             if is_ended(task) or task.status.state < types.TASK_STATE_ASSIGNED or not _is_up(self.after, task.node_id):
                 continue
             if not is_wanted(task):
-                yield self._report(task, types.TASK_STATE_SHUTDOWN)
+                yield self._change_task_state(task, types.TASK_STATE_SHUTDOWN)
             elif task.status.state < task.desired_state:
                 if not missing_image(self.after, self.after.revisions[task.revision_id].spec.task):
-                    yield self._report(task, task.desired_state)
+                    yield self._change_task_state(task, task.desired_state)
             elif task.run and task.status.state == types.TASK_STATE_RUNNING:
-                yield self._report(task, types.TASK_STATE_COMPLETE)
+                yield self._change_task_state(task, types.TASK_STATE_COMPLETE)
 
-    def _report(self, task: types.Task, state: types.TaskState.ValueType) -> Change:
+    def _change_task_state(self, task: types.Task, state: types.TaskState.ValueType) -> Change:
         status = types.TaskStatus(state=state, at=timestamp(self.now))
         if state == types.TASK_STATE_RUNNING or task.status.HasField("running_since"):
             status.running_since.CopyFrom(status.at)
         return SetTaskStatus(task.id, status)
 
-    def _move_report(self) -> list[Change]:
+    def _simulate_volume_move_reports(self) -> list[Change]:
         """Simulates the node reports that advance the move of one volume.
 
         The target reports a complete copy. The source reports that it has compared that copy without a failure."""
@@ -206,11 +208,11 @@ class Play:
         return []
 
     def _fail_tasks_with_leases(self) -> Iterator[Change]:
-        """Fails the tasks whose leases expire.
+        """Fails the tasks that need a lease, the leader's expiring permission to run.
 
-        Without a leader, agents stop singletons, and the tasks whose volumes could fail over."""
+        Without a leader, agents stop the tasks that must never run twice, and those whose volumes could fail over."""
         for service in self.after.services:
             for task in filter(is_serving, self.after.tasks.of_service(service.id)):
                 volumes = volumes_with_primary(self.after, service.spec.task, service.spec.name, task.slot)
                 if task.lease or any(each.spec.copies.HasField("failover") for each in volumes):
-                    yield self._report(task, types.TASK_STATE_FAILED)
+                    yield self._change_task_state(task, types.TASK_STATE_FAILED)

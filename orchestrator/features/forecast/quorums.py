@@ -42,11 +42,11 @@ def set_member_outcome(play: Play, quorum: Quorum, effect: Effect, volumes: list
         effect.reason = f"its quorum {quorum.name} would keep only {left}, until the others start on other nodes"
         effect.seconds = ceil(round(max(play.outages.get(each.service.id, 0.0) for each in before), 3))
     else:
-        effect.outcome, effect.advice = NEEDS_PERSON, _advice_to_survive(play, before)
+        effect.outcome, effect.advice = NEEDS_PERSON, _advice_to_keep_majority(play, before)
         effect.reason = f"its quorum {quorum.name} would keep only {left}, which is no majority"
 
 
-def _advice_to_survive(play: Play, members: Sequence[QuorumMember]) -> str:
+def _advice_to_keep_majority(play: Play, members: Sequence[QuorumMember]) -> str:
     if len(members) < 3 or len(play.node_ids) > 1:
         return f"run {2 * len(play.node_ids) + 1} members, each on its own host"
     if not all(each.is_healthy for each in members):

@@ -28,11 +28,13 @@ _SUMMARIES = {
 
 
 class Scenario(NamedTuple):
+    """What a forecast assumes: the nodes that fail, drain or reboot, and the changes to the store that express this."""
+
     nodes: Sequence[types.Node]
     changes: Sequence[Change]
     keeps_quorum: bool = True
     shuts_down: bool = False  # the nodes stop once the managers have acted on `changes`
-    refusal: str = ""  # of the real command
+    refusal: str = ""  # why the real command would be refused
 
 
 def loss_scenario(nodes: Sequence[types.Node], consensus: ConsensusStatus, now: float) -> Scenario:
@@ -71,28 +73,30 @@ def forecast(
     others = [*data_effects(play, idle), *(() if is_brief else image_effects(play))]
     effects += (each for each in others if sees(each.type, each.name))
     effects += failed_fetches(play, services)
-    effects.sort(key=_urgency)
+    effects.sort(key=_urgency_sort_key)
     nodes = sorted(map(node_name, scenario.nodes))
     return Forecast(nodes=nodes, keeps_quorum=scenario.keeps_quorum, effects=effects, refusal=scenario.refusal)
 
 
 def summary(forecasts: Sequence[Forecast], *, is_note: bool = False) -> str:
-    """Names the worst effect, and the images that a failover would lack. Empty if there are no services and no volumes.
+    """One sentence with the worst effect, and the images that a failover would lack. Empty if there is nothing to say.
 
-    A note is for a user who has not asked for a forecast. It names only a risk that the user can remove."""
+    Set `is_note` if the user has not asked for a forecast. The sentence then names only a risk that the user can remove."""
     effects = (effect for each in forecasts for effect in each.effects)
     lacking = sorted({each.name for each in effects if (each.type, each.outcome) == ("image", UNKNOWN)})
     failure = f"a node with a copy could not fetch the image {some_of(lacking, 1)}" if lacking else ""
-    return "; ".join(filter(None, (_worst_effect(forecasts, is_note=is_note), failure)))
+    return "; ".join(filter(None, (_describe_worst_effect(forecasts, is_note=is_note), failure)))
 
 
-def _worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
+def _describe_worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
     """Describes the worst effect, ignoring guessed dependencies.
 
-    It also ignores images, because each new image is on only one node at first."""
+    Images are ignored too, because each new image is on only one node at first."""
 
     def is_relevant(effect: Effect) -> bool:
-        return effect.type != "image" and (_is_risk(effect) if is_note else not _is_guess(effect))
+        return effect.type != "image" and (
+            _is_avoidable_risk(effect) if is_note else not _rests_on_guessed_dependency(effect)
+        )
 
     found = [
         Forecast(nodes=each.nodes, effects=effects)
@@ -103,7 +107,11 @@ def _worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
         return ""
     worst = min(
         found,
-        key=lambda each: (rank(each.effects[0]), not _first_mismatched_volume(each), _urgency(each.effects[0])[1]),
+        key=lambda each: (
+            rank(each.effects[0]),
+            not _first_volume_out_of_sync(each),
+            _urgency_sort_key(each.effects[0])[1],
+        ),
     )
     first = worst.effects[0]
     if first.outcome not in _SUMMARIES:
@@ -117,23 +125,24 @@ def _worst_effect(forecasts: Sequence[Forecast], *, is_note: bool) -> str:
     if first.type in ("volume", "directory"):
         subject = f"the {first.type} {subject}"
     text = f"without {some_of(worst.nodes, 3)}, {_SUMMARIES[first.outcome].format(subject, loss=loss)}"
-    alone = _first_mismatched_volume(worst) if first.outcome == LOSES_DATA else None
+    alone = _first_volume_out_of_sync(worst) if first.outcome == LOSES_DATA else None
     return f"{text}, and {alone.name} would no longer match {some_of(alone.ahead, 1)}" if alone else text
 
 
-def _urgency(effect: Effect) -> tuple[int, int, bool, str]:
-    return rank(effect), _TYPES.index(effect.type), _is_guess(effect), effect.name
+def _urgency_sort_key(effect: Effect) -> tuple[int, int, bool, str]:
+    return rank(effect), _TYPES.index(effect.type), _rests_on_guessed_dependency(effect), effect.name
 
 
-def _is_risk(effect: Effect) -> bool:
+def _is_avoidable_risk(effect: Effect) -> bool:
     """Whether the effect is an outage that needs a user, or a greater loss than the volume's settings accept."""
     return effect.outcome in (NEEDS_PERSON, LOSES_DATA) and not effect.is_routine
 
 
-def _is_guess(effect: Effect) -> bool:
+def _rests_on_guessed_dependency(effect: Effect) -> bool:
     """Whether the effect is a brief outage that rests on a guessed dependency. No other brief outage has advice."""
     return effect.outcome == RETURNS and bool(effect.advice)
 
 
-def _first_mismatched_volume(found: Forecast) -> Effect | None:
+def _first_volume_out_of_sync(found: Forecast) -> Effect | None:
+    """The effect on the first volume that would lose writes which other volumes of its stack keep. None if there is none."""
     return next((each for each in found.effects if each.ahead), None)

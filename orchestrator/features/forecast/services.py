@@ -43,14 +43,16 @@ def service_effects(play: Play, services: Sequence[types.Service], data: Sequenc
         if quorum and service.spec in peers and not is_idle and play.is_complete:
             set_member_outcome(play, quorum, effect, lost)
         elif not is_idle:
-            _set_outcome(play, service, effect, lost, after.problem(service))
+            _set_service_outcome(play, service, effect, lost, after.problem(service))
         for volume in lost:
             volumes.setdefault(volume.name, volume)
     _propagate_to_clients(play.before, services, effects)
     return [*effects.values(), *volumes.values()]
 
 
-def _set_outcome(play: Play, service: types.Service, effect: Effect, volumes: Sequence[Effect], problem: str) -> None:
+def _set_service_outcome(
+    play: Play, service: types.Service, effect: Effect, volumes: Sequence[Effect], problem: str
+) -> None:
     if not play.is_complete:
         effect.outcome, effect.reason = UNKNOWN, "the forecast needed too many steps"
         return
@@ -121,14 +123,14 @@ def _propagate_to_clients(snapshot: Snapshot, services: Sequence[types.Service],
     for service in services:
         for on in service.spec.depends_on:
             dependents.setdefault(on.service, []).append(service)
-    neighbours = _Neighbours(snapshot, services)
+    guesser = _ClientGuesser(snapshot, services)
     while affected:
         needed = affected.pop()
         if is_job(needed.spec):
             continue  # running tasks no longer need it
         known = _known_clients(snapshot, dependents, needed)
         follow = inherit if known else _inherit_possible_effect
-        for client in known or neighbours.possible_clients(needed, effects[needed.spec.name]):
+        for client in known or guesser.possible_clients(needed, effects[needed.spec.name]):
             effect = effects.get(client.spec.name)
             is_active = effect is not None and (effect.ready_before or client.spec.schedule.cron)
             if effect is not None and is_active and follow(effect, effects[needed.spec.name]):
@@ -143,16 +145,16 @@ def _known_clients(
     return [*direct, *(other for each in direct if is_job(each.spec) for other in dependents.get(each.spec.name, ()))]
 
 
-class _Neighbours:
+class _ClientGuesser:
     """Groups services by stack and network, to guess the clients of a service that has no known ones."""
 
     def __init__(self, snapshot: Snapshot, services: Sequence[types.Service]) -> None:
         self._snapshot = snapshot
-        self._on: dict[tuple[str, str], list[types.Service]] = {}
-        self._doubted: set[tuple[tuple[str, str], str]] = set()  # with the outcome of the cause
+        self._services_by_network: dict[tuple[str, str], list[types.Service]] = {}
+        self._yielded: set[tuple[tuple[str, str], str]] = set()  # with the outcome of the cause
         for service in services:
             for place in self._stack_networks(service):
-                self._on.setdefault(place, []).append(service)
+                self._services_by_network.setdefault(place, []).append(service)
 
     def possible_clients(self, needed: types.Service, cause: Effect) -> Iterator[types.Service]:
         """Yields the services that may be clients of `needed`: those in its stack that share a network with it.
@@ -162,9 +164,9 @@ class _Neighbours:
         if needed.spec.routes or needed.spec.ports or not open_ports(self._snapshot, needed):
             return
         for place in self._stack_networks(needed):
-            if (place, cause.outcome) not in self._doubted:
-                self._doubted.add((place, cause.outcome))
-                yield from self._on[place]
+            if (place, cause.outcome) not in self._yielded:
+                self._yielded.add((place, cause.outcome))
+                yield from self._services_by_network[place]
 
     @staticmethod
     def _stack_networks(service: types.Service) -> list[tuple[str, str]]:

@@ -1,4 +1,7 @@
-"""Forecasts which data of the volumes and host directories on lost nodes survives."""
+"""Forecasts which data of the volumes and host directories on lost nodes survives.
+
+A volume's *primary node* has the files that are in use, and a *copy* is a replica on another node.
+"""
 
 import math
 from collections.abc import Sequence
@@ -71,50 +74,51 @@ def _data_effect(play: Play, data: NodeData) -> Effect:
 
 def _volume_effect(play: Play, name: str, node_id: str) -> Effect:
     after, volume = play.after, volume_named(play.after, name)
-    effect = Effect(type="volume", name=name, outcome=NEEDS_PERSON, advice=_advice_for_copies(play, volume))
+    effect = Effect(type="volume", name=name, outcome=NEEDS_PERSON, advice=_advice_to_enable_failover(play, volume))
     before = volume_named(play.before, name)
     is_backup_lost = volume.backup.node_id == node_id and left_behind(volume, "another node") is not None
     if volume.home.node_id != node_id and volume.home.contents_at.ToNanoseconds():
         effect.outcome, effect.advice = LOSES_DATA, ""
         effect.reason = f"its copy on {after.nodes.name_of(volume.home.node_id)} would take over"
-        _set_loss_from_copy(play, effect, before, volume.home.contents_at)
+        _record_writes_missing_from_copy(play, effect, before, volume.home.contents_at)
         if ahead := list(volumes_with_later_writes(after, name, volume.rewind)):
             effect.ahead.extend(ahead)
             effect.reason += f", but later writes would remain in {some_of(ahead)}, so their data may not match"
             effect.advice = _advice_to_fail_over_together(play, before, volume_named(play.before, ahead[0]))
-        effect.reason += _comparison_caveat(play, volume.home.comparison)
+        effect.reason += _checksum_warning(play, volume.home.comparison)
         is_recent = play.began - seconds_of(effect.data_since) <= max_recent_copy_age(before)
         effect.is_routine = is_recent and not ahead and not volume.home.comparison.differing
     elif (copy := newest_copy(after, volume)) is not None:
         effect.reason = f"its copy on {node_name(copy.node)} would not take over by itself"
-        _set_loss_from_copy(play, effect, before, copy.held.contents_at)
-        if _may_have_caught_up(play, before, copy):
+        _record_writes_missing_from_copy(play, effect, before, copy.held.contents_at)
+        if _may_copy_be_newer_than_backup(play, before, copy):
             effect.outcome, effect.advice = UNKNOWN, "ask again in a few minutes"
             effect.reason = (
                 f"its copy on {node_name(copy.node)} would take over only if it is newer than the latest backup, "
                 "which the managers do not know yet"
             )
-        effect.reason += _comparison_caveat(play, copy.held.comparison)
+        effect.reason += _checksum_warning(play, copy.held.comparison)
     elif volume.backup.HasField("contents_at") and not is_backup_lost:
         effect.reason = "only its backup would be left"
-        _set_loss(play, effect, volume.backup.contents_at)
+        _record_lost_writes(play, effect, volume.backup.contents_at)
     else:
         effect.reason = "no known copy or backup of it would be left"
     effect.is_routine |= _awaits_first_copy(play, before)
     return effect
 
 
-def _set_loss(play: Play, effect: Effect, contents_at: Timestamp) -> None:
+def _record_lost_writes(play: Play, effect: Effect, contents_at: Timestamp) -> None:
     """Records in `effect` that all writes after `contents_at` would be lost."""
     effect.data_since.CopyFrom(contents_at)
     effect.lost_seconds = max(1, math.ceil(play.began - seconds_of(contents_at)))
 
 
-def _set_loss_from_copy(play: Play, effect: Effect, volume: types.Volume, contents_at: Timestamp) -> None:
-    """Like `_set_loss`, but a copy that is on time lacks the writes of one interval, whatever time its report has.
+def _record_writes_missing_from_copy(play: Play, effect: Effect, volume: types.Volume, contents_at: Timestamp) -> None:
+    """Records in `effect` how many seconds of writes a copy of the time `contents_at` lacks.
 
-    Nodes report the time of a copy only every REPORT_INTERVAL seconds."""
-    _set_loss(play, effect, contents_at)
+    Nodes report the time of a copy only every REPORT_INTERVAL seconds. So a copy that is on time is assumed to lack the
+    writes of one copy interval, whatever time its report has."""
+    _record_lost_writes(play, effect, contents_at)
     report = report_of(play.before.nodes.get(volume.home.node_id), volume)
     interval = max(seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL, seconds_of(report.shortest_interval))
     if _is_being_copied(play, volume) and effect.lost_seconds <= REPORT_INTERVAL + 2 * interval:
@@ -136,8 +140,8 @@ def _awaits_first_copy(play: Play, volume: types.Volume) -> bool:
     return is_new and bool(volume.copies) and _is_being_copied(play, volume)
 
 
-def _comparison_caveat(play: Play, comparison: types.CopyComparison) -> str:
-    """Continues a sentence about a copy, if it has a known difference or its comparison is overdue."""
+def _checksum_warning(play: Play, comparison: types.CopyComparison) -> str:
+    """A clause to append to a sentence about a copy, if its files are known to differ or their check is overdue."""
     return (
         f"; that copy {last_compared(comparison)}" if comparison.differing or is_overdue(comparison, play.now) else ""
     )
@@ -160,10 +164,10 @@ def _advice_to_fail_over_together(play: Play, volume: types.Volume, ahead: types
             command = swarmctl("volume update --before {} --after {} {}", "", "", each.spec.name)
             command = origin_of(before, each.spec.labels).lasting(command)
             return f"remove the --before and --after commands, so that both are copied at one instant: {command}"
-    return _advice_for_copies(play, ahead)
+    return _advice_to_enable_failover(play, ahead)
 
 
-def _may_have_caught_up(play: Play, volume: types.Volume, copy: CompleteCopy) -> bool:
+def _may_copy_be_newer_than_backup(play: Play, volume: types.Volume, copy: CompleteCopy) -> bool:
     """Whether the copy may be newer than the backup by now, although its report says otherwise.
 
     A newer backup prevents a failover. But nodes report their copies up to two minutes late."""
@@ -172,7 +176,7 @@ def _may_have_caught_up(play: Play, volume: types.Volume, copy: CompleteCopy) ->
     return is_copied and is_behind and play.has_quorum and volume.spec.copies.HasField("failover")
 
 
-def _advice_for_copies(play: Play, volume: types.Volume) -> str:
+def _advice_to_enable_failover(play: Play, volume: types.Volume) -> str:
     name, copies = volume.spec.name, volume.spec.copies
     if not copies.count or not copies.HasField("failover"):
         return command_to_set_copies(play.after, volume, copies.count or 1, failover="30s")

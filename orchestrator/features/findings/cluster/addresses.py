@@ -29,7 +29,7 @@ def advice_for_changed_address(snapshot: Snapshot, node: Node) -> str:
     Each sentence begins with a full stop. Empty if a new address would not cut the node off."""
     advice, managers = "", [each for each in snapshot.nodes.managers() if each.manager.address]
     silent_since = seconds_of(node.status.since)
-    if managers and all(_has_moved_since(each, silent_since - SILENCE_AFTER_MOVE) for each in managers):
+    if managers and all(_has_changed_address_since(each, silent_since - SILENCE_AFTER_MOVE) for each in managers):
         rejoin = swarmctl("swarm rejoin {}", sorted(split_address(each.manager.address)[0] for each in managers))
         advice += f". If it runs, it does not know where the managers have moved: run `{rejoin}` there"
     if snapshot.cluster is not None and snapshot.cluster.spec.firewall and not node.behind_nat:
@@ -55,7 +55,7 @@ def advice_for_moved_manager(snapshot: Snapshot, own_address: str) -> str:
     return advice
 
 
-def _has_moved_since(node: Node, time: float) -> bool:
+def _has_changed_address_since(node: Node, time: float) -> bool:
     return node.status.HasField("moved_at") and seconds_of(node.status.moved_at) >= time
 
 

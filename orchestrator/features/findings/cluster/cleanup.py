@@ -14,7 +14,7 @@ from orchestrator.core.queries.clones import node_short_of_disk
 from orchestrator.core.store import Snapshot, kinds
 from orchestrator.features.findings.finding import NOTE, finding
 
-NAMED = 5  # of each sort of thing that goes
+MAX_NAMED = 5  # images, tags or clones in one list
 
 
 def cleanup_findings(snapshot: Snapshot) -> Iterator[Finding]:
@@ -30,7 +30,7 @@ def cleanup_findings(snapshot: Snapshot) -> Iterator[Finding]:
         "old tags": garbage.names,
         "clones on nearly full disks, with their data": sorted(clones),
     }
-    listed = "; ".join(f"{what} ({some_of(names, NAMED)})" for what, names in going.items() if names)
+    listed = "; ".join(f"{what} ({some_of(names, MAX_NAMED)})" for what, names in going.items() if names)
     problem = (
         f"Automatic clean-up begins {when}. If nothing changes, the managers then remove {listed or 'nothing'}. "
         "Hosts also limit their old images and the logs of exited tasks"

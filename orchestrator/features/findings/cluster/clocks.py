@@ -13,30 +13,32 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.backups.schedule import backup_subjects
 from orchestrator.features.findings.finding import NOTE, finding
 
-_CHECK = "check the leader's clock. If it is right, "
+_CHECK_CLOCK_ADVICE = "check the leader's clock. If it is right, "
 
 
 def future_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Reports scheduled jobs and backups whose stored times lie in the future. `now` is the wall-clock time."""
     for service in sorted(filter(is_scheduled, snapshot.services), key=lambda each: each.spec.name):
-        if not service.removing and is_ahead(until := _skips_until(service, now), now):
+        if not service.removing and is_ahead(until := _end_of_skipped_runs(service, now), now):
             when = show_time(until, service.spec.schedule.time_zone)
             problem = f"skips its runs until {when}, because it already ran them while a clock was ahead"
-            yield finding("service", service.spec.name, "runs-ahead", problem, _CHECK + "wait", severity=NOTE)
+            yield finding(
+                "service", service.spec.name, "runs-ahead", problem, _CHECK_CLOCK_ADVICE + "wait", severity=NOTE
+            )
     for subject in backup_subjects(snapshot):
         if is_ahead(date := seconds_of(subject.backup.contents_at), now):
             problem = (
                 f"has a backup dated {show_time(date, '')}, which is in the future. "
                 "New backups get even later dates, so fewer of them are kept"
             )
-            advice = _CHECK + "wait for that date, or choose another target"
+            advice = _CHECK_CLOCK_ADVICE + "wait for that date, or choose another target"
             if isinstance(subject, Volume):
                 yield finding("volume", subject.spec.name, "backups-ahead", problem, advice, severity=NOTE)
             else:
                 yield finding("swarm", "", "backups-ahead", f"The swarm's state {problem}", advice, severity=NOTE)
 
 
-def _skips_until(service: Service, now: float) -> float:
+def _end_of_skipped_runs(service: Service, now: float) -> float:
     """Until when a scheduled job skips its planned times, or 0 if the next one gets a run."""
     planned = next_firing(service.spec.schedule.cron, service.spec.schedule.time_zone, now) or 0.0
     decided = seconds_of(service.schedule_status.decided_until)

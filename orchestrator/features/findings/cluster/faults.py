@@ -1,4 +1,8 @@
-"""Reports bugs of swarmctl itself: objects on which the managers' code fails, and managers whose state differs."""
+"""Reports bugs of swarmctl itself: objects on which the managers' code fails, and managers whose state differs.
+
+A `Fault` records an unexpected exception in one step of a manager's loop. The managers skip the object that caused it, and
+continue with the others.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
@@ -22,7 +26,7 @@ def fault_findings(snapshot: Snapshot, faults: Iterable[Fault]) -> Iterator[Find
     """Returns one finding for each object that the managers skip, because their code raises an exception on it."""
     found: dict[tuple[str, str], Finding] = {}
     for fault in faults:
-        each = _set_aside_finding(snapshot, fault)
+        each = _skipped_object_finding(snapshot, fault)
         found.setdefault((each.type, each.name), each)
     return iter(found.values())
 
@@ -48,7 +52,7 @@ def _type_and_name_of(snapshot: Snapshot, fault: Fault) -> tuple[str, str]:
     return "swarm", ""
 
 
-def _set_aside_finding(snapshot: Snapshot, fault: Fault) -> Finding:
+def _skipped_object_finding(snapshot: Snapshot, fault: Fault) -> Finding:
     type_, name = _type_and_name_of(snapshot, fault)
     problem, advice = f"is skipped by the managers, because {fault.step} fails on it ({fault.error})", REPORT_BUG_ADVICE
     if type_ == "service":
@@ -67,10 +71,10 @@ def _set_aside_finding(snapshot: Snapshot, fault: Fault) -> Finding:
 
 
 def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
-    """Reports the managers whose replicated state differs, or could not be compared.
+    """Reports the managers whose copy of the replicated state differs, or could not be compared.
 
-    The reference is the state that a majority has. Without a majority it is the leader's, because the swarm acts on
-    it."""
+    Each copy is judged against the state that a majority has. Without a majority, the leader's state is used, because the
+    swarm acts on it."""
     voters = [each for each in observed.consensus.members if not each.learner]
     differences: dict[str, Difference] = {observed.consensus.leader_id: frozenset()}
     for each in voters:
@@ -100,7 +104,7 @@ def state_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Finding]:
 def _not_compared_finding(name: str, compared: Compared) -> Finding:
     """The finding for a manager whose state was not compared with the leader's.
 
-    If they run different versions, it stays a note, because that is normal during an upgrade of any length."""
+    If the two run different versions, the finding stays a note, because that is normal during an upgrade of any length."""
     what = "has a copy of the swarm's state that was not compared with the leader's"
     problem = f"{what}: {compared.why}"
     if compared.is_other_version:

@@ -56,7 +56,7 @@ def leaderless_findings(snapshot: Snapshot, answers: Answers) -> Iterator[Findin
                 severity=WARNING if left else CRITICAL,
             )
             yield caused_by(causes, reported)
-    if _has_no_proxy(snapshot, answers):
+    if _are_all_proxies_down(snapshot, answers):
         yield from unserved_route_findings(
             snapshot, "bring back the managers: after a reboot, a proxy needs a leader to start", causes
         )
@@ -74,7 +74,7 @@ def _describe_missing_tasks(snapshot: Snapshot, missing: list[types.Task], answe
     return "; ".join(filter(None, (stopped and f"stopped on {stopped}", silent and f"no answer from {silent}")))
 
 
-def _has_no_proxy(snapshot: Snapshot, answers: Answers) -> bool:
+def _are_all_proxies_down(snapshot: Snapshot, answers: Answers) -> bool:
     proxies = [node.id for node in proxy_nodes(snapshot) if node.status.state != types.NODE_STATE_DOWN]
     without = {node_id for node_id, answer in answers.items() if answer is None or not answer.proxy}
     return bool(proxies) and without.issuperset(proxies)

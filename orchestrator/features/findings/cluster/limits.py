@@ -29,6 +29,8 @@ NEAR_LIMIT_SHARE = 0.8  # share of a limit
 
 
 class LimitUsage(NamedTuple):
+    """How much of one limit is in use, and the advice to lower that."""
+
     name: str  # of the limit; it identifies the finding
     what: str  # the plural of what it counts
     used: int
@@ -43,7 +45,7 @@ class LimitUsage(NamedTuple):
 
 def limit_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """Reports the limits that are reached, or nearly so. `now` is the wall-clock time."""
-    for usage in chain(_image_usages(snapshot, now), _other_usages(snapshot, now)):
+    for usage in chain(_usage_of_image_limits(snapshot, now), _usage_of_other_limits(snapshot, now)):
         if usage.used >= usage.limit * NEAR_LIMIT_SHARE:
             state = "reached" if usage.used >= usage.limit else "nearly reached"
             problem = f"is {state}: there are {usage.used:,} {usage.what}, and {usage.limit:,} are allowed"
@@ -53,24 +55,24 @@ def limit_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             yield finding("limit", usage.name, "near-limit", problem, usage.advice, severity=severity)
 
 
-def _image_usages(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
+def _usage_of_image_limits(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
     images = catalog.table(snapshot)
     garbage = garbage_beyond_limits(snapshot, now) if delays_cleanup(snapshot.cluster) else Garbage([], [])
     advice = f"remove names with `{swarmctl('image rm NAME')}`; `{swarmctl('image ls --swarm')}` lists them"
     yield LimitUsage("images", "images of the swarm's own", len(images), MAX_IMAGES, advice, len(garbage.images))
     surplus = set(garbage.names)
 
-    def names_of(image: Image) -> LimitUsage:
+    def usage_of_names(image: Image) -> LimitUsage:
         going = sum(each.name in surplus for each in image.names)
         return LimitUsage(
             "image-names", f"names of the image {image.id[7:19]}", len(image.names), MAX_NAMES, advice, going
         )
 
-    if crowded := [names_of(image) for image in images if len(image.names) >= MAX_NAMES * NEAR_LIMIT_SHARE]:
+    if crowded := [usage_of_names(image) for image in images if len(image.names) >= MAX_NAMES * NEAR_LIMIT_SHARE]:
         yield max(crowded, key=lambda usage: (usage.is_problem, usage.used))
 
 
-def _other_usages(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
+def _usage_of_other_limits(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
     issued = snapshot.cluster.certificates if snapshot.cluster is not None else ()
     valid = sum(seconds_of(each.expires_at) > now for each in issued)
     advice = f"issue fewer or shorter-lived ones, and wait until others expire; `{swarmctl('swarm ca --rotate')}` revokes all"
@@ -89,7 +91,7 @@ def _other_usages(snapshot: Snapshot, now: float) -> Iterator[LimitUsage]:
         yield LimitUsage(name, "stacks that follow a repository", count, MAX_SOURCES, advice)
 
     for node in sorted(snapshot.nodes, key=node_name):
-        if not reports.is_cut(node.description):  # else that says more
+        if not reports.is_cut(node.description):  # a truncated report has a finding of its own
             name, size = node_name(node), reports.lasting_bytes(node.description)
             what = f"bytes in the report of node {name}"
             yield LimitUsage(f"report/{name}", what, size, reports.MAX_DESCRIPTION_BYTES, reports.SHORTEN)

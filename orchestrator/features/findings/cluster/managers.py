@@ -1,4 +1,4 @@
-"""Managers that are lost, are not voters yet, or are too few."""
+"""Reports managers that are unreachable, have no leader, have no Raft vote yet, or are too few."""
 
 from collections.abc import Iterator
 
@@ -28,8 +28,8 @@ from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Obse
 from orchestrator.features.findings.storage.volumes import copy_that_takes_over
 
 JOIN_GRACE_PERIOD = 60.0  # seconds that a new manager may need to join the others and become a voter
-_MAY_BE_CUT_OFF = "this manager may be the one that is cut off, so first look at the status on another manager"
-_TO_RECOVER = (
+_CUT_OFF_WARNING = "this manager may be the one that is cut off, so first look at the status on another manager"
+_RECOVERY_ADVICE = (
     "one manager can continue alone. That loses all changes that it has not received, and splits the swarm if the others "
     f"still run. To accept that, on a manager that is left: {swarmctl('swarm recover')}"
 )
@@ -84,7 +84,7 @@ def advice_for_unreachable_node(node: types.Node | None, now: float, silence: Si
 
 
 def advice_for_lost_host(snapshot: Snapshot, node_id: str) -> str:
-    """The advice to replace or remove a node whose host is lost. It first names the volumes that would lose data."""
+    """The advice to replace or remove a node whose host is lost. The advice first names the volumes that would lose data."""
     node, lost = node_references(snapshot, [node_id]), snapshot.nodes.get(node_id)
     found = [each for each in data_of_node(snapshot, lost) if each.must_leave] if lost is not None else []
     names = [each.name for each in found if each.services]
@@ -127,13 +127,13 @@ def _unreachable_manager_findings(snapshot: Snapshot, observed: Observed, now: f
             else:
                 advice = "its host is up, so read the manager's log there: /var/lib/swarm/logs/manager.log"
         else:
-            final = advice_for_lost_host(snapshot, node_id) if left >= needed else _TO_RECOVER
+            final = advice_for_lost_host(snapshot, node_id) if left >= needed else _RECOVERY_ADVICE
             moved = advice_for_changed_address(snapshot, node) if node is not None and consensus.leader_id else ""
             advice = f"{advice_for_unreachable_node(node, now, silence)}{moved}. If the host is lost: {final}"
             if consensus.moved_to:
                 advice = f"{advice_for_moved_manager(snapshot, consensus.moved_to)}. Otherwise {advice}"
             if left < needed:
-                advice = f"{_MAY_BE_CUT_OFF}. If that has no leader either, {advice}"
+                advice = f"{_CUT_OFF_WARNING}. If that has no leader either, {advice}"
             if not since and node is not None and node.status.state == types.NODE_STATE_DOWN:
                 since = seconds_of(node.status.since)
         found = finding(

@@ -1,4 +1,4 @@
-"""Nodes that are lost or unstable, and what their agents report about their hosts."""
+"""Reports nodes that are down, unstable, drained or paused, and the problems that agents report about their hosts."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -79,12 +79,14 @@ def _host_and_availability_findings(
         yield _drained_finding(snapshot, node, now)
     elif node.spec.availability == types.AVAILABILITY_PAUSE:
         problem = "is paused and gets no new tasks"
-        yield finding("node", node_name(node), "paused", problem, _activate_command(snapshot, node), severity=NOTE)
+        yield finding(
+            "node", node_name(node), "paused", problem, _command_to_activate_node(snapshot, node), severity=NOTE
+        )
 
 
 def _drained_finding(snapshot: Snapshot, node: types.Node, now: float) -> Finding:
-    """The note for a drained node. It names the remaining tasks, because the operator may soon switch the host off."""
-    facts, problem, advice = [], "is drained and gets no tasks", _activate_command(snapshot, node)
+    """The note for a drained node. The note names its remaining tasks, because the operator may soon switch the host off."""
+    facts, problem, advice = [], "is drained and gets no tasks", _command_to_activate_node(snapshot, node)
     tasks = () if node.status.state == types.NODE_STATE_DOWN else snapshot.tasks.on_node(node.id)
     if running := sorted(name_of_task(task) for task in tasks if holds_node_resources(task) and is_wanted(task)):
         facts.append(f"runs {some_of(running)}")
@@ -99,14 +101,16 @@ def _drained_finding(snapshot: Snapshot, node: types.Node, now: float) -> Findin
     return finding("node", node_name(node), "drained", problem, advice, severity=NOTE)
 
 
-def _activate_command(snapshot: Snapshot, node: types.Node) -> str:
+def _command_to_activate_node(snapshot: Snapshot, node: types.Node) -> str:
     return swarmctl("node update --availability active {}", node_reference(snapshot, node))
 
 
 def node_state_finding(
     snapshot: Snapshot, node: types.Node, now: float, silence: SilenceCause | None = None
 ) -> Finding | None:
-    """The finding for a node that is down, has left, has not connected yet, or is cloned. None for other nodes."""
+    """The finding for a node that is down, has left or has not connected yet, or whose identity two hosts use.
+
+    None for other nodes."""
     name, message = node_name(node), node.status.message
     severity, since = WARNING, seconds_of(node.status.since)
     if is_out_of_service(node) or is_refused_as_too_old(node):  # `fitness` and `old_nodes` have their findings

@@ -1,4 +1,4 @@
-"""Nodes that are down, and whose version is so old that the managers refuse their sessions."""
+"""Reports nodes that are down, and whose version is so old that the managers refuse their sessions."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Certificates that expire, addresses that run out, versions that differ, and notifications that do not arrive."""
+"""Reports expiring certificates, networks that run out of addresses, unfinished upgrades and undelivered notifications."""
 
 import ipaddress
 from collections.abc import Iterator
@@ -21,7 +21,7 @@ from orchestrator.features.findings.network.subnets import advice_to_replace_net
 DAY = 86400.0
 EXPIRES_SOON = 14 * DAY
 CA_EXPIRES_SOON = 90 * DAY  # all nodes need new certificates then
-CROWDED = 0.9  # share of a network's addresses in use
+NEARLY_FULL_SHARE = 0.9  # share of a network's addresses in use
 SMALL_POOLS = 10  # networks
 MAX_NAMED = 3  # nodes of one version that are named
 _UPGRADE = swarmctl("swarm upgrade")
@@ -33,7 +33,7 @@ def swarm_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterat
         yield from _expiring_certificate_findings(snapshot.cluster, now)
         yield from _address_pool_findings(snapshot, snapshot.cluster.spec)
         yield from _upgrade_findings(snapshot.cluster)
-    yield from _crowded_network_findings(snapshot)
+    yield from _nearly_full_network_findings(snapshot)
     yield from _mixed_version_findings(snapshot)
     for team, why in sorted(observed.undelivered.items()):
         command = swarmctl("swarm notify --team {}", team or None)
@@ -102,7 +102,7 @@ def _address_pool_findings(snapshot: Snapshot, spec: types.ClusterSpec) -> Itera
     pools = [ipaddress.IPv4Network(pool, strict=False) for pool in spec.address_pools or DEFAULT_POOLS]
     room = sum(1 << max(0, length - pool.prefixlen) for pool in pools)
     used = sum(bool(network.subnet and not network.spec.subnet) for network in snapshot.networks)
-    if used >= room * CROWDED:
+    if used >= room * NEARLY_FULL_SHARE:
         yield finding(
             "network",
             "",
@@ -113,14 +113,14 @@ def _address_pool_findings(snapshot: Snapshot, spec: types.ClusterSpec) -> Itera
         )
 
 
-def _crowded_network_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def _nearly_full_network_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for network in sorted(snapshot.networks, key=lambda network: network.spec.name):
         if not network.subnet:
             continue
         size = ipaddress.IPv4Network(network.subnet, strict=False).num_addresses
         room = max(1, size - 3)  # without the network, broadcast and gateway addresses
         used = len(snapshot.tasks.addresses(network.id))
-        if used >= room * CROWDED:
+        if used >= room * NEARLY_FULL_SHARE:
             yield finding(
                 "network",
                 network.spec.name,
@@ -153,7 +153,7 @@ def _upgrade_findings(cluster: types.Cluster) -> Iterator[Finding]:
 
 
 def _mixed_version_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    """Reports nodes with different versions. It is only a note, because this is normal during an upgrade."""
+    """Yields a note if the nodes run different versions, which is normal during an upgrade."""
     is_unfinished = snapshot.cluster is not None and UPGRADE_LABEL in snapshot.cluster.spec.labels
     hosts: dict[str, list[str]] = {}
     for node in sorted(snapshot.nodes, key=node_name):

@@ -1,5 +1,6 @@
-"""Nodes that cannot encrypt or do it slowly, key rotations that hang, and nodes that need the mesh or its relay.
+"""Reports nodes that cannot encrypt or do it slowly, stuck key rotations, and nodes that need the mesh or its relay.
 
+The *mesh* is the WireGuard tunnels between all nodes. Its *relay* is a node that forwards packets between nodes behind NAT.
 `wireguard-go` is a note, not a problem. Everything works with it, and some hosts cannot change their kernel.
 """
 

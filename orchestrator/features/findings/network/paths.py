@@ -1,4 +1,8 @@
-"""Ports that nodes cannot reach at other nodes, for `status` and `doctor`. One cause gives one finding."""
+"""Reports ports that nodes cannot reach at other nodes, for `status` and `doctor`.
+
+A *path* leads from one node to a port of another. All blocked paths that one firewall explains share one finding. The
+*mesh* is the WireGuard tunnels between all nodes.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
@@ -23,10 +27,10 @@ TCP, TUNNEL, MTU, PUBLISHED, PROXY = "tcp", "tunnel", "mtu", "published", "proxy
 MESH, MESH_MTU = "mesh", "mesh-mtu"  # paths through the mesh; their port is 0
 MTU_ADVICE = "give the interfaces of all hosts an MTU that the network between them can carry; if unsure, try 1280"
 _FIREWALL = swarmctl("swarm update --firewall")
-_OPEN = f"open {{}} between all hosts, also in the provider's firewall; `{_FIREWALL}` does it on the hosts"
+_OPEN_PORT_ADVICE = f"open {{}} between all hosts, also in the provider's firewall; `{_FIREWALL}` does it on the hosts"
 _ADVICE = {
-    TCP: _OPEN.format("TCP port {}"),
-    TUNNEL: _OPEN.format("UDP port {}"),
+    TCP: _OPEN_PORT_ADVICE.format("TCP port {}"),
+    TUNNEL: _OPEN_PORT_ADVICE.format("UDP port {}"),
     MTU: MTU_ADVICE,
     PUBLISHED: "the port works on that host itself, so let its firewall forward port {} to the containers; "
     f"`{_FIREWALL}` does it",
@@ -68,7 +72,7 @@ def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
     Omits nodes that are down, have just returned, or have lost their address. Includes only the swarm's own ports,
     because the advice is to open them."""
 
-    def is_settled(node: types.Node) -> bool:
+    def has_reliable_probes(node: types.Node) -> bool:
         if lost_address(node):
             return False
         if has_only_lost_tunnels(node):  # the paths say which port is closed
@@ -82,22 +86,22 @@ def reported_paths(snapshot: Snapshot, now: float) -> dict[Path, str]:
         for closed in node.description.closed_paths:
             target = snapshot.nodes.get(closed.node_id)
             use = MTU if closed.only_large else TUNNEL if closed.protocol == types.PORT_PROTOCOL_UDP else TCP
-            if target is None or not (is_settled(node) and is_settled(target)):
+            if target is None or not (has_reliable_probes(node) and has_reliable_probes(target)):
                 continue
             path = Path(node.id, target.id, closed.port, use)
             if use == TCP:
-                counts = closed.port in _tcp_ports(target)
+                is_swarm_path = closed.port in _swarm_tcp_ports(target)
             elif ingress is not None and ingress.encrypted:
                 path = path._replace(port=0, use=MESH_MTU if closed.only_large else MESH)
-                counts = has_keys(node) and has_keys(target)
+                is_swarm_path = has_keys(node) and has_keys(target)
             else:
-                counts = closed.port == tunnel_port and not (has_ipv6_tunnel(node) or has_ipv6_tunnel(target))
-            if counts:
+                is_swarm_path = closed.port == tunnel_port and not (has_ipv6_tunnel(node) or has_ipv6_tunnel(target))
+            if is_swarm_path:
                 found[path] = closed.error
     return found
 
 
-def _tcp_ports(node: types.Node) -> set[int]:
+def _swarm_tcp_ports(node: types.Node) -> set[int]:
     """The ports at which other nodes call the node."""
     of_manager = (ENROLMENT_PORT, split_address(node.manager.address)[1]) if node.manager.address else ()
     return {node.description.agent_port or AGENT_PORT, *of_manager}
@@ -107,9 +111,9 @@ def path_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Findi
     """Reports blocked paths between nodes. `closed` has the error of each path.
 
     A path is reported under whichever of its two nodes fails with more peers."""
-    yield from _port_findings(snapshot, {path: error for path, error in closed.items() if path.use in _ADVICE})
+    yield from _blocked_port_findings(snapshot, {path: error for path, error in closed.items() if path.use in _ADVICE})
     for use in _MESH_FINDINGS:
-        yield from _mesh_findings(snapshot, use, [path for path in closed if path.use == use])
+        yield from _blocked_mesh_findings(snapshot, use, [path for path in closed if path.use == use])
 
 
 def closed_tunnel_kinds(snapshot: Snapshot) -> list[OpenKind]:
@@ -118,7 +122,7 @@ def closed_tunnel_kinds(snapshot: Snapshot) -> list[OpenKind]:
     return [OpenKind(each) for each in (f"closed-{MESH}", f"closed-{TUNNEL}-{port}", f"blocked-{TUNNEL}-{port}")]
 
 
-def _mesh_findings(snapshot: Snapshot, use: str, paths: Iterable[Path]) -> Iterator[Finding]:
+def _blocked_mesh_findings(snapshot: Snapshot, use: str, paths: Iterable[Path]) -> Iterator[Finding]:
     """Reports the closed paths of the mesh, and blames for each the node with more failures.
 
     A handshake needs both directions, so these paths have no direction."""
@@ -139,7 +143,7 @@ def _mesh_findings(snapshot: Snapshot, use: str, paths: Iterable[Path]) -> Itera
         )
 
 
-def _port_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Finding]:
+def _blocked_port_findings(snapshot: Snapshot, closed: dict[Path, str]) -> Iterator[Finding]:
     pairs = {(path.sender, path.target) for path in closed}
     sent, received = Counter(sender for sender, _ in pairs), Counter(target for _, target in pairs)
     by_port: dict[tuple[str, bool, str, int], list[Path]] = defaultdict(list)

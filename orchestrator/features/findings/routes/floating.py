@@ -52,10 +52,14 @@ def floating_findings(snapshot: Snapshot) -> Iterator[Finding]:
         node_ids = tuple(node.id for node in proxies if address in node.description.proxy_addresses)
         by_holders.setdefault(node_ids, []).append(address)
     for node_ids, held in by_holders.items():
-        yield from _holder_findings(snapshot, some_of(held), [node for node in proxies if node.id in node_ids])
+        yield from _unheld_or_doubled_address_findings(
+            snapshot, some_of(held), [node for node in proxies if node.id in node_ids]
+        )
 
 
-def _holder_findings(snapshot: Snapshot, addresses: str, holders: Sequence[Node]) -> Iterator[Finding]:
+def _unheld_or_doubled_address_findings(
+    snapshot: Snapshot, addresses: str, holders: Sequence[Node]
+) -> Iterator[Finding]:
     """Reports floating addresses that several nodes hold, or none.
 
     `holders` include nodes that are down. Their last report may be outdated."""

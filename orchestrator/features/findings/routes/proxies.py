@@ -38,7 +38,7 @@ def proxy_findings(snapshot: Snapshot) -> Iterator[Finding]:
     if missing or (alive and all(map(cannot_run_proxy, alive))):
         causes = [cause("swarm", "", "no-proxy")] if missing else list(_causes_of_stopped_proxies(alive))
         yield from unserved_route_findings(snapshot, "", causes)  # the finding about the nodes has the advice
-    yield from _login_findings(snapshot)
+    yield from _login_without_console_findings(snapshot)
     if snapshot.cluster is not None:
         yield from _forgeable_constraint_findings(snapshot, snapshot.cluster)
         yield from _ambiguous_host_name_findings(snapshot, snapshot.cluster)
@@ -100,7 +100,7 @@ def dns_record_findings(snapshot: Snapshot, observed: Observed) -> Iterator[Find
             yield finding("node", node_name(node), "proxy-dns", "has no known public address for DNS", advice)
 
 
-def _login_findings(snapshot: Snapshot) -> Iterator[Finding]:
+def _login_without_console_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for service in snapshot.services.routed():
         if not service.stopped and (problem := closed_login_message(snapshot, service.spec)):
             yield finding("service", service.spec.name, "no-console", problem, ENABLE)

@@ -1,4 +1,4 @@
-"""Certificates of routes that cannot be ordered, or that expire."""
+"""Reports the TLS certificates of routes that cannot be ordered, or that expire."""
 
 from collections.abc import Iterator
 
@@ -10,8 +10,8 @@ from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, Open
 from orchestrator.features.https.state import EXPIRED, EXPIRING, CertificateState, certificate_states
 
 MAX_NAMED = 5  # domains with one kind of problem; one finding counts the others
-GRACE = 30.0  # seconds for which a problem is only a note, because the first proxy may still be starting
-URGENT = 3 * 86400.0  # seconds before the expiry
+GRACE_PERIOD = 30.0  # seconds for which a problem is only a note, because the first proxy may still be starting
+CRITICAL_BEFORE_EXPIRY = 3 * 86400.0  # seconds before the expiry
 
 
 def site_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
@@ -21,7 +21,7 @@ def site_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             by_kind.setdefault(state.kind, []).append(state)
     for kind, states in by_kind.items():
         for state in states[:MAX_NAMED]:
-            severity = _severity(state, now)
+            severity = _certificate_severity(state, now)
             yield finding(
                 "certificate",
                 state.name,
@@ -34,11 +34,16 @@ def site_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         if others := states[MAX_NAMED:]:
             problem = f"{len(others)} more certificates have a problem of the kind {kind}"
             yield finding(
-                "certificate", "", OpenKind(kind), problem, swarmctl("route ls"), severity=_severity(others[0], now)
+                "certificate",
+                "",
+                OpenKind(kind),
+                problem,
+                swarmctl("route ls"),
+                severity=_certificate_severity(others[0], now),
             )
 
 
-def _severity(state: CertificateState, now: float) -> str:
+def _certificate_severity(state: CertificateState, now: float) -> str:
     if state.state in (EXPIRING, EXPIRED):
-        return CRITICAL if state.expires_at - now < URGENT else WARNING
-    return NOTE if now - state.since < GRACE else WARNING
+        return CRITICAL if state.expires_at - now < CRITICAL_BEFORE_EXPIRY else WARNING
+    return NOTE if now - state.since < GRACE_PERIOD else WARNING

@@ -59,7 +59,7 @@ def failing_services(
         if known is not None and not any(task.revision_id in known.requests.blamed for task in tasks):
             known = None
         seen, newest = (_count_requests(tasks, each.services.get(service.id), now) for each in (traffic, recent))
-        if (failing := _next_failing_state(known, seen, now, still_fails=bool(newest.failed))) is not None:
+        if (failing := _update_failure_record(known, seen, now, still_fails=bool(newest.failed))) is not None:
             found[service.id] = failing
     return found
 
@@ -78,7 +78,8 @@ def _count_requests(tasks: Sequence[Task], counted: ServiceTraffic | None, now: 
     return Requests(count(responses), errors(responses), closed, frozenset(blamed), is_silent=not responses.latency)
 
 
-def _next_failing_state(known: Failing | None, seen: Requests, now: float, *, still_fails: bool) -> Failing | None:
+def _update_failure_record(known: Failing | None, seen: Requests, now: float, *, still_fails: bool) -> Failing | None:
+    """Combines a service's previous record with its latest request counts. None if the service does not fail many requests."""
     if not seen.total:
         return known if known and now - known.seen_at < HELD_FOR else None
     known = known or Failing(now, now, seen)

@@ -1,1 +1,1 @@
-"""Findings about the delivery of stacks: releases, followed repositories and rehearsals. Begin with `releases`."""
+"""Findings about the delivery of stacks: releases, followed repositories and trial restores. Begin with `releases`."""

@@ -1,4 +1,7 @@
-"""Reports failed scheduled rehearsals (trial restores of a stack in a clone), and stacks whose removal hangs."""
+"""Reports failed scheduled rehearsals (trial restores of a stack in a clone), and stacks whose removal hangs.
+
+A *clone* is an isolated stack that began with the data of another one. This module also keeps clones from causing alerts.
+"""
 
 import shlex
 from collections.abc import Iterable, Iterator
@@ -59,7 +62,7 @@ def without_alerts_of_clones(snapshot: Snapshot, findings: Iterable[Finding]) ->
     Findings about the objects in a rehearsal's clone are dropped, because the rehearsal reports its own failure.
     Findings about other clones, such as previews, become notes."""
     for found in findings:
-        clone = _clone_of(snapshot, found)
+        clone = _clone_that_finding_is_about(snapshot, found)
         if clone is not None and clone.copy.rehearsal_id and found.type != "stack":
             continue
         if clone is not None:
@@ -67,7 +70,7 @@ def without_alerts_of_clones(snapshot: Snapshot, findings: Iterable[Finding]) ->
         yield found
 
 
-def _clone_of(snapshot: Snapshot, found: Finding) -> Stack | None:
+def _clone_that_finding_is_about(snapshot: Snapshot, found: Finding) -> Stack | None:
     if found.type == "certificate":
         specs = [each.spec for each in snapshot.services.routed()]
         owners = [

@@ -1,8 +1,8 @@
-"""Adds to the problem of a service the release that came just before it, and the command that undoes that release. Pure.
+"""Adds the stack's latest release, and the command that undoes it, to the advice for a problem that began soon after. Pure.
 
-Only the time links the two, so the advice leaves the decision to the user. It names no release if a lost host explains the
-problem, or if the stack had no release before. The command has `--to`, because a message of the webhook may be read late:
-a plain `stack rollback` would then go back further.
+Only the time links the problem to the release, so the advice leaves the decision to the user. No release is named if a lost
+host explains the problem, or if the stack had no release before. The command has `--to`, because a notification may be read
+late: a plain `stack rollback` would then go back further.
 """
 
 from collections.abc import Iterable, Sequence
@@ -24,9 +24,7 @@ from orchestrator.core.store.states import is_live, is_unplaceable
 from orchestrator.features.findings.finding import Observed, key_of
 from orchestrator.stacks.states import FIRST_MINUTES, has_outcome, has_served
 
-HOST_LOSS_DETECTION_TIME = (
-    60.0  # seconds by which the effects of a lost host may show before the managers count it as down
-)
+HOST_LOSS_DETECTION_TIME = 60.0  # seconds for which a lost host may cause problems before it is marked down
 HOST_LOSS_RECOVERY_TIME = 120.0  # seconds after the loss of a host in which its tasks are still being replaced
 # The problems that other images or settings can end. A rollback runs no job, and moves no data.
 _UNDONE_BY_ROLLBACK = frozenset((
@@ -48,14 +46,14 @@ def add_release_advice(snapshot: Snapshot, findings: Iterable[Finding], observed
             continue
         began = min(observed.dates.get(key_of(found), now), seconds_of(found.since) or now)
         release = crashing_release(snapshot, service) if found.kind == "crashing" else None
-        release = release or _release_before(snapshot, service.spec.labels.get(STACK_LABEL, ""), began)
-        if release is None or _may_be_lost_host(snapshot, observed, service, release, began):
+        release = release or _recent_release_before(snapshot, service.spec.labels.get(STACK_LABEL, ""), began)
+        if release is None or _may_be_caused_by_lost_host(snapshot, observed, service, release, began):
             continue
         if text := _release_advice(snapshot, release, found):
             found.advice = "; ".join(filter(None, (found.advice, text)))
 
 
-def _release_before(snapshot: Snapshot, stack: str, at: float) -> Release | None:
+def _recent_release_before(snapshot: Snapshot, stack: str, at: float) -> Release | None:
     """The last release that began before this time, unless it had ended more than ten minutes earlier."""
     releases = (each for each in reversed(snapshot.releases.of_stack(stack)) if _has_changed_stack(each))
     last = next((each for each in releases if seconds_of(each.meta.created_at) <= at), None)
@@ -67,13 +65,15 @@ def _release_before(snapshot: Snapshot, stack: str, at: float) -> Release | None
 def _has_changed_stack(release: Release) -> bool:
     """Whether the release changed the stack.
 
-    An adopted release only records earlier commands, and a repeated deployment may change nothing."""
+    An adopted release only records changes that other commands had made, and a repeated deployment may change nothing."""
     if release.source == stacks.RELEASE_SOURCE_ADOPTED:
         return False
     return not has_served(release) or bool(release.changes) or any(entry.decides for entry in release.services)
 
 
-def _may_be_lost_host(snapshot: Snapshot, observed: Observed, service: Service, release: Release, began: float) -> bool:
+def _may_be_caused_by_lost_host(
+    snapshot: Snapshot, observed: Observed, service: Service, release: Release, began: float
+) -> bool:
     """Whether a lost host, and not the release, may have caused the problem.
 
     That is so if a host was lost between the release and the problem, is shutting down, or is down while a task of the
@@ -105,28 +105,28 @@ def _release_advice(snapshot: Snapshot, release: Release, found: Finding) -> str
         return f"{text}, which {'is a rollback' if release.restores else 'was rolled back'}"
     if any(each.one_way for each in since_target):
         return f"{text}, which is one-way" if release.one_way else text
-    if not _may_rollback_fix(release, found) or not _is_newest(snapshot, release, since_target):
+    if not _may_rollback_fix_problem(release, found) or not _is_release_still_current(snapshot, release, since_target):
         return text
     if _would_rollback_endanger_data(snapshot, release, target, since_target):
         return f"{text}, whose rollback would give a database an earlier version"
     return f"{text}. If that is the cause: {swarmctl('stack rollback --to {} {}', target.number, release.stack)}"
 
 
-def _may_rollback_fix(release: Release, found: Finding) -> bool:
+def _may_rollback_fix_problem(release: Release, found: Finding) -> bool:
     """Whether a rollback may fix the problem. A `stop-first` service that is down during its update needs none."""
     return found.kind in _UNDONE_BY_ROLLBACK and (has_outcome(release) or found.kind != "down")
 
 
-def _is_newest(snapshot: Snapshot, release: Release, since_target: Sequence[Release]) -> bool:
+def _is_release_still_current(snapshot: Snapshot, release: Release, since_target: Sequence[Release]) -> bool:
     """Whether the stack still runs the release, so that a rollback undoes no later change and no earlier rollback."""
     if release.state in _PARTLY_WRITTEN or any(each.source == stacks.RELEASE_SOURCE_ROLLBACK for each in since_target):
         return False
     if any(each.number > release.number and _has_changed_stack(each) for each in since_target):
         return False
-    return not any(_was_changed_since(snapshot, each, release) for each in services_of(snapshot, release.stack))
+    return not any(_was_changed_since_release(snapshot, each, release) for each in services_of(snapshot, release.stack))
 
 
-def _was_changed_since(snapshot: Snapshot, service: Service, release: Release) -> bool:
+def _was_changed_since_release(snapshot: Snapshot, service: Service, release: Release) -> bool:
     """Whether a command or an automatic rollback changed the service's task spec after the release.
 
     Scaling and restarts are ignored."""

@@ -29,7 +29,7 @@ def release_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
         if release.state != stacks.RELEASE_STATE_PENDING and not release.pruning:
             continue
         for job in filter(None, map(snapshot.services.by_name, release.awaited)):
-            if running_task(snapshot, job) is not None and _began_before(job, release):
+            if running_task(snapshot, job) is not None and _was_started_before_release(job, release):
                 name, since = job.spec.name, seconds_of(release.meta.updated_at)
                 yield finding(
                     "service",
@@ -42,7 +42,7 @@ def release_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
                 )
 
 
-def _began_before(job: Service, release: stacks.Release) -> bool:
+def _was_started_before_release(job: Service, release: stacks.Release) -> bool:
     """Whether the job's run began before the release, so that the release has not started it."""
     return all(entry.id != job.id for entry in release.services)
 
@@ -76,9 +76,10 @@ def advice_for_paused_update(snapshot: Snapshot, service: Service, now: float) -
 
 
 def _rollback_advice(snapshot: Snapshot, service: Service, now: float) -> str:
-    """The end of an advice that offers `service rollback`. Empty if the managers would refuse it, or if it risks data.
+    """A clause that offers `service rollback`, to append to other advice. Empty if the managers would refuse the rollback, or
+    if it risks data.
 
-    It never offers a rollback of the whole stack, which might harm the data of other services."""
+    The clause never offers a rollback of the whole stack, which might harm the data of other services."""
     previous = earlier_revision(snapshot, service)
     if previous is None or rollback_endangers_data(snapshot, service, previous.spec):
         return ""

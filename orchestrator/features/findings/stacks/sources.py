@@ -1,4 +1,7 @@
-"""Reports stacks that follow a Git branch or image tags, but do not run the newest commit or images."""
+"""Reports stacks that follow a Git branch or image tags, but do not run the newest commit or images.
+
+A *source* is the repository and the images that one stack follows.
+"""
 
 from collections.abc import Iterator
 
@@ -59,14 +62,14 @@ def source_findings(snapshot: Snapshot) -> Iterator[Finding]:
             )
             yield finding("source", name, "superseded", problem, advice, severity=NOTE)
         if source.spec.HasField("images") and not source.spec.paused:
-            yield from _image_findings(snapshot, source)
+            yield from _followed_image_findings(snapshot, source)
 
 
 def _retry_advice(name: str) -> str:
     return "to try again now: " + swarmctl("source sync {}", name)
 
 
-def _image_findings(snapshot: Snapshot, source: Source) -> Iterator[Finding]:
+def _followed_image_findings(snapshot: Snapshot, source: Source) -> Iterator[Finding]:
     name = source.spec.name
     held = next(filter(is_waiting, snapshot.releases.rehearsals_of(name)), None)
     for state, (kind, problem, usual) in _FINDINGS_BY_IMAGE_STATE.items():
@@ -81,7 +84,7 @@ def _image_findings(snapshot: Snapshot, source: Source) -> Iterator[Finding]:
         if state == FollowedImage.AVAILABLE and source.spec.images.release and held is not None:
             text, advice = f"{text}, but request {held.request} comes first", approval_advice(name, held.request)
         elif state == FollowedImage.AVAILABLE:
-            advice = _update_advice(snapshot, source, images)
+            advice = _advice_to_update_images(snapshot, source, images)
         reason = " ".join(images[0].error.split())
         yield finding("source", name, kind, f"{text}: {reason}" if reason else text, advice or _retry_advice(name))
 
@@ -104,7 +107,7 @@ def _outdated_services(snapshot: Snapshot, source: Source, image: FollowedImage)
     return sorted(spec.name for spec in specs if spec.task.container.image_digest != image.digest)
 
 
-def _update_advice(snapshot: Snapshot, source: Source, images: list[FollowedImage]) -> str:
+def _advice_to_update_images(snapshot: Snapshot, source: Source, images: list[FollowedImage]) -> str:
     """The advice or the commands that bring services to the new images.
 
     A deployment from a repository keeps the digests of followed images. So neither a push nor a sync would help."""

@@ -1,4 +1,4 @@
-"""Restores and deploys that the managers cannot finish without the operator."""
+"""Reports restores and deployments that the managers cannot finish without the operator."""
 
 from collections.abc import Iterator
 

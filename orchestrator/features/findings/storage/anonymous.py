@@ -26,7 +26,7 @@ def anonymous_volume_findings(snapshot: Snapshot) -> Iterator[Finding]:
     for service in snapshot.services:
         if not service.removing and keeps_anonymous_volumes(service.spec):
             yield from _stop_first_findings(snapshot, service)
-            yield from _set_aside_findings(snapshot, service)
+            yield from _not_inherited_volume_findings(snapshot, service)
             nodes = snapshot.nodes.with_anonymous_volumes(service.id)
             dispensable = set(names_not_inherited(snapshot, service) if nodes else ())
             for node in nodes:
@@ -46,7 +46,8 @@ def _stop_first_findings(snapshot: Snapshot, service: Service) -> Iterator[Findi
         )
 
 
-def _set_aside_findings(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
+def _not_inherited_volume_findings(snapshot: Snapshot, service: Service) -> Iterator[Finding]:
+    """Reports anonymous volumes that the next task did not get, because the image has its own files at their path."""
     found = sorted(
         (name, node_name(node))
         for node in snapshot.nodes.with_anonymous_volumes(service.id)
@@ -79,14 +80,14 @@ def _abandoned_volume_findings(
         if owner.service_id != service.id or name not in with_files or is_superseded_volume(name):
             continue
         tasks, home = snapshot.tasks.in_slot(service.id, owner.slot or node.id), volume_named(snapshot, name).home
-        if home.node_id in ("", node.id) and not _is_needed(snapshot, name, tasks):
+        if home.node_id in ("", node.id) and not _is_volume_needed(snapshot, name, tasks):
             yield _abandoned_volume_finding(snapshot, service, node, name, _mount_target_of(name, tasks))
 
 
 def lost_anonymous_volume_findings(snapshot: Snapshot, volume: Volume) -> list[Finding] | None:
     """The findings for an anonymous volume whose node is down or removed, and whose slot has continued without it.
 
-    No task waits for it, so the remedies for a lost volume would not help. None for all other volumes."""
+    No task waits for such a volume, so the advice for a lost volume would not help. None for all other volumes."""
     name, node = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
     owner = owner_of_anonymous(name)
     service = snapshot.services.get(owner.service_id) if owner and not is_superseded_volume(name) else None
@@ -95,12 +96,12 @@ def lost_anonymous_volume_findings(snapshot: Snapshot, volume: Volume) -> list[F
     if not volume.home.node_id or (node is not None and node.status.state != NODE_STATE_DOWN):
         return None
     tasks = snapshot.tasks.in_slot(service.id, owner.slot or volume.home.node_id)
-    if _is_needed(snapshot, name, tasks):
+    if _is_volume_needed(snapshot, name, tasks):
         return None
     if node is not None:
         return []  # `anonymous_volume_findings` names it
     host = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
-    advice = f"let that host join again; {_advice_to_promote_older(snapshot, name)}{_removal_advice(name)}"
+    advice = f"let that host join again; {_advice_to_use_older_files(snapshot, name)}{_removal_advice(name)}"
     return [
         _missing_files_finding(
             service, name, _mount_target_of(name, tasks), f"{host}, which was removed from the swarm", advice
@@ -108,7 +109,7 @@ def lost_anonymous_volume_findings(snapshot: Snapshot, volume: Volume) -> list[F
     ]
 
 
-def _is_needed(snapshot: Snapshot, name: str, tasks: tuple[Task, ...]) -> bool:
+def _is_volume_needed(snapshot: Snapshot, name: str, tasks: tuple[Task, ...]) -> bool:
     """Whether a task or a service still needs the anonymous volume. `tasks` are those of the volume's slot."""
     users = (task_holding_data(tasks) or Task(), *filter(is_live, tasks))
     is_used = any(each.name == name and not each.is_unused for task in users for each in volumes_with_data(task))
@@ -132,12 +133,12 @@ def _abandoned_volume_finding(snapshot: Snapshot, service: Service, node: Node, 
     if node.status.state == NODE_STATE_DOWN:
         where, advice = (
             f"{where}, which is down",
-            f"when that node is back, {advice}{_advice_to_promote_older(snapshot, name)}",
+            f"when that node is back, {advice}{_advice_to_use_older_files(snapshot, name)}",
         )
     return _missing_files_finding(service, name, path, where, advice + _removal_advice(name))
 
 
-def _advice_to_promote_older(snapshot: Snapshot, name: str) -> str:
+def _advice_to_use_older_files(snapshot: Snapshot, name: str) -> str:
     """The advice to use older files that a move of the volume left on a reachable node. Empty if there are none."""
     found = sort_newest_first(candidates(snapshot, name)) if volume_named(snapshot, name).home.node_id else []
     for each in found:

@@ -118,7 +118,7 @@ def _restoring_finding(snapshot: Snapshot, stack: Stack) -> Finding:
 def backup_ages(snapshot: Snapshot, now: float) -> list[BackupAge]:
     """The time of the last complete backup of each stack or single volume, the oldest first.
 
-    The swarm's state comes last. A stack with several schedules gets the oldest of their times."""
+    The backup of the swarm's own state comes last. A stack with several schedules gets the oldest of their times."""
     times: dict[str, float] = {}
     for owner, volumes in backup_groups(snapshot):
         times[owner.name] = min(times.get(owner.name, math.inf), last_complete_set_at(volumes, now))

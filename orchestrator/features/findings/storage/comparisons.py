@@ -1,7 +1,9 @@
 """Reports files that differ between a volume and its copies, unreadable files, and overdue comparisons.
 
-A repair overwrites the copy's version of a file, although the damage may be on the primary node. So the copy's node keeps
-that version, and the difference stays a problem until the operator has removed it."""
+A *copy* is a replica of a volume on another node. Nodes regularly compare its checksums with those on the *primary node*,
+whose files are in use. A repair overwrites the copy's version of a file, although the damage may be on the primary node. So
+the copy's node keeps that version, and the difference stays a problem until the operator has removed it.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
@@ -25,20 +27,20 @@ MENTIONED_FOR = 86400.0  # seconds for which a repaired difference is mentioned
 REPAIR_ADVICE = "the swarm repairs the copy by itself; check the disks of these nodes and of the primary node"
 
 
-class _ComparisonResult(NamedTuple):
+class _ChecksumResult(NamedTuple):
     node: Node
     comparison: CopyComparison
     differs: bool  # the node still has the copy, and its repair is pending
-    kept: Sequence[str]
+    kept: Sequence[str]  # the volumes on that node with the old versions of repaired files
 
 
 def comparison_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) -> Iterator[Finding]:
-    """Reports what the comparisons of copies have found. `now` is the wall-clock time."""
+    """Reports what the checksum comparisons of volumes with their copies have found. `now` is the wall-clock time."""
     for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.spec.name):
         with faults.guard(STEP, kinds.VOLUME, volume.id):
             if not volume.home.node_id:
                 continue
-            yield from _difference_findings(snapshot, volume, now)
+            yield from _differing_file_findings(snapshot, volume, now)
             if not is_lost(snapshot, volume):
                 copies = [
                     each for each in copies_of(snapshot, volume) if each.held.generation == volume.home.generation
@@ -48,12 +50,14 @@ def comparison_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT)
 
 
 def has_only_differing_files(snapshot: Snapshot, used: UsedVolume) -> bool:
-    """Whether this volume only keeps the files that differed in a copy. `comparison_findings` reports these volumes."""
+    """Whether this volume only holds the old versions of files that a repair has overwritten in a copy.
+
+    This module reports such volumes, so the other checks omit them."""
     volume = snapshot.table(kinds.VOLUME).by_name(used.name.rpartition(".")[0])
     return used.differing_files and volume is not None and bool(volume.home.node_id)
 
 
-def _comparison_results(snapshot: Snapshot, volume: Volume) -> Iterator[_ComparisonResult]:
+def _checksum_results(snapshot: Snapshot, volume: Volume) -> Iterator[_ChecksumResult]:
     """Yields the comparison result of each copy, including a copy that has since been promoted."""
     name, holders = volume.spec.name, {copy.node.id for copy in copies_of(snapshot, volume)}
     ignored = ignored_nodes(snapshot, name)
@@ -63,13 +67,13 @@ def _comparison_results(snapshot: Snapshot, volume: Volume) -> Iterator[_Compari
     for node in sorted(nodes.values(), key=node_name):
         comparison = volume.home.comparison if node.id == volume.home.node_id else report_of(node, volume).comparison
         if node.id not in ignored:
-            yield _ComparisonResult(
+            yield _ChecksumResult(
                 node, comparison, node.id in holders and comparison.differing > 0, kept_volumes(name, node)
             )
 
 
-def _difference_findings(snapshot: Snapshot, volume: Volume, now: float) -> Iterator[Finding]:
-    name, results = volume.spec.name, list(_comparison_results(snapshot, volume))
+def _differing_file_findings(snapshot: Snapshot, volume: Volume, now: float) -> Iterator[Finding]:
+    name, results = volume.spec.name, list(_checksum_results(snapshot, volume))
     unsolved = [each for each in results if each.differs or each.kept]
     shown = unsolved or [each for each in results if now - seconds_of(each.comparison.found_at) < MENTIONED_FOR]
     if not shown:
@@ -86,14 +90,14 @@ def _difference_findings(snapshot: Snapshot, volume: Volume, now: float) -> Iter
     yield finding("volume", name, "copy-differs", problem, advice, severity=WARNING if unsolved else NOTE, since=since)
 
 
-def _describe_difference(result: _ComparisonResult) -> str:
+def _describe_difference(result: _ChecksumResult) -> str:
     comparison = result.comparison
     files = f" in {differing_files(comparison)}" if comparison.differing or comparison.found else ""
     verb = "differs" if result.differs else "differed"
     return f"{verb} from its copy on {node_name(result.node)}{files}{where_kept(comparison, result.kept)}"
 
 
-def _advice_to_check_kept_files(snapshot: Snapshot, name: str, result: _ComparisonResult) -> str:
+def _advice_to_check_kept_files(snapshot: Snapshot, name: str, result: _ChecksumResult) -> str:
     node, kept = node_reference(snapshot, result.node), result.kept[0]
     when = f"when {node} is back: " if result.node.status.state == NODE_STATE_DOWN else ""
     return (

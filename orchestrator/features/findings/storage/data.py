@@ -1,4 +1,8 @@
-"""Advice for returning a database to its earlier version and data, after a new version has failed on its files."""
+"""Advice for returning a database to its earlier version and data, after a new version has failed on its files.
+
+A *volume snapshot* keeps a volume's files from before a new version of its service. The argument `snapshot` is the store's
+view of the swarm.
+"""
 
 from swarm.basics.names import STACK_LABEL, superseded_volume
 from swarm.specs.scheduling.declarations import quorum_of
@@ -20,7 +24,7 @@ _UNLESS_MEMBER = "; it may be a member of a cluster, which an older volume can b
 
 
 def advice_to_restore_data(snapshot: Snapshot, service: Service) -> str:
-    """The end of the advice for a paused update: how to restore the earlier data and roll back.
+    """A clause to append to the advice for a paused update: how to restore the earlier data and roll back.
 
     Empty unless the earlier version needs its earlier data."""
     name, served = service.spec.name, service.served_revisions
@@ -28,7 +32,7 @@ def advice_to_restore_data(snapshot: Snapshot, service: Service) -> str:
         commands := commands_to_return_to_snapshots(snapshot, release)
     ):
         return f", or return to the snapshots, which lack all later writes: {commands}"
-    if is_rollback(service) and (restores := _restores_after_rollback(snapshot, service)):
+    if is_rollback(service) and (restores := _restore_commands_after_rollback(snapshot, service)):
         commands = " && ".join((swarmctl("service stop {}", name), *restores, swarmctl("service start {}", name)))
         return f", or, if its files were converted, return to the snapshot, which lacks all later writes: {commands}"
     revisions = (each for each in snapshot.revisions.of_service(service.id) if each.number in served)
@@ -43,16 +47,16 @@ def advice_to_restore_data(snapshot: Snapshot, service: Service) -> str:
             f", or roll back, if the program's manual says that the earlier version can open the new data: {rollback}"
         )
     other = _UNLESS_MEMBER if group_of(snapshot, service.spec) else ", or"
-    if not (restores := _restore_commands(snapshot, service, number)):
+    if not (restores := _restore_commands_since_revision(snapshot, service, number)):
         return f"{other} restore a backup of its data, which lacks all later writes, and roll back: {rollback}"
     commands = " && ".join((swarmctl("service stop {}", name), *restores, rollback, swarmctl("service start {}", name)))
     return f"{other} return to the snapshot, which lacks all later writes: {commands}"
 
 
 def commands_to_return_to_snapshots(snapshot: Snapshot, release: Release) -> str:
-    """The commands that restore a stack's snapshots and roll back a release that cannot be undone without them.
+    """The commands that restore a stack's volume snapshots and roll back a release that cannot be undone without them.
 
-    Empty if the release has no snapshots, or if no earlier release has run successfully."""
+    Empty if the release has no volume snapshots, or if no earlier release has run successfully."""
     stack, at = release.stack, release.snapshots.at.seconds
     earlier = [each for each in snapshot.releases.of_stack(stack) if has_served(each) and each.number < release.number]
     if not (release.snapshots.are_taken and earlier):
@@ -63,27 +67,29 @@ def commands_to_return_to_snapshots(snapshot: Snapshot, release: Release) -> str
     written = {volume for spec in specs for volume in written_volumes(spec)}
     own = sorted(volume for volume in stored if volume in written or volume.startswith(f"{stack}_"))
     restores = [
-        _restore_pipeline(kept, volume)
+        _command_to_restore_volume_snapshot(kept, volume)
         for volume in own
-        if _is_snapshot_on_same_node(snapshot, kept := superseded_volume(volume, at), volume)
+        if _is_volume_snapshot_on_same_node(snapshot, kept := superseded_volume(volume, at), volume)
     ]
     rollback = swarmctl("stack rollback --yes --detach --to {} {}", earlier[-1].number, stack)
     start = swarmctl("service start {}", sorted(names & {spec.name for spec in earlier[-1].contents.services}))
     return " && ".join((swarmctl("service stop {}", sorted(names)), *restores, rollback, start)) if restores else ""
 
 
-def _is_snapshot_on_same_node(snapshot: Snapshot, kept: str, volume: str) -> bool:
-    """Whether a node has both the volume and its snapshot. No other node may offer files that would replace the volume."""
+def _is_volume_snapshot_on_same_node(snapshot: Snapshot, kept: str, volume: str) -> bool:
+    """Whether one node has both `volume` and its volume snapshot `kept`.
+
+    Otherwise any node could report a volume of that name, and the advice would restore its files."""
     holders = {node.id for node in nodes_reporting_volume(snapshot, volume)}
     return any(node.id in holders for node in snapshot.nodes.with_volume(kept))
 
 
-def _restore_pipeline(kept: str, volume: str) -> str:
+def _command_to_restore_volume_snapshot(kept: str, volume: str) -> str:
     return f"{swarmctl('volume backup {}', kept)} | {swarmctl('volume restore {}', volume)}"
 
 
-def _restores_after_rollback(snapshot: Snapshot, service: Service) -> list[str]:
-    """The commands that restore the snapshots from before the last task of another revision."""
+def _restore_commands_after_rollback(snapshot: Snapshot, service: Service) -> list[str]:
+    """The commands that restore the volume snapshots from before the last task of another revision."""
     undone = [task for task in snapshot.tasks.of_service(service.id) if task.revision_id != service.revision_id]
     last = max(undone, key=lambda task: task.meta.created_index, default=None)
     if last is None or last.status.data in (DATA_OUTCOME_UNCHANGED, DATA_OUTCOME_RESTORED):
@@ -91,8 +97,8 @@ def _restores_after_rollback(snapshot: Snapshot, service: Service) -> list[str]:
     return _restore_commands_for_tasks(snapshot, service, [last])
 
 
-def _restore_commands(snapshot: Snapshot, service: Service, after: int) -> list[str]:
-    """The commands that restore the existing snapshots taken for revisions with a number above `after`."""
+def _restore_commands_since_revision(snapshot: Snapshot, service: Service, after: int) -> list[str]:
+    """The commands that restore the existing volume snapshots taken for revisions with a number above `after`."""
     later = {each.id for each in snapshot.revisions.of_service(service.id) if each.number > after}
     return _restore_commands_for_tasks(
         snapshot, service, [each for each in snapshot.tasks.of_service(service.id) if each.revision_id in later]
@@ -100,7 +106,7 @@ def _restore_commands(snapshot: Snapshot, service: Service, after: int) -> list[
 
 
 def _restore_commands_for_tasks(snapshot: Snapshot, service: Service, tasks: list[Task]) -> list[str]:
-    """For each volume, the command that restores the last remaining snapshot of these tasks."""
+    """For each volume, the command that restores the last remaining volume snapshot of these tasks."""
     commands = {}
     for task in sorted(tasks, key=lambda task: task.meta.created_index):
         revision, node = snapshot.revisions.get(task.revision_id), snapshot.nodes.get(task.node_id) or Node()
@@ -110,5 +116,5 @@ def _restore_commands_for_tasks(snapshot: Snapshot, service: Service, tasks: lis
         for volume in (*named, *(each.name for each in task.inherited)):
             kept = superseded_volume(volume, task.upgrade.snapshot_at.seconds or task.snapshot_at.seconds)
             if any(used.name == kept for used in node.description.used_volumes):
-                commands[volume] = _restore_pipeline(kept, volume)
+                commands[volume] = _command_to_restore_volume_snapshot(kept, volume)
     return sorted(commands.values())

@@ -20,15 +20,15 @@ from orchestrator.features.findings.storage.remedies import MAY_REPLICATE
 
 
 def ignored_contents_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    """Reports nodes whose contents of a volume the swarm ignores.
+    """Reports nodes whose files of a volume the swarm ignores.
 
     Only volumes that a service uses are reported. Others may just share a name with a standalone container's volume."""
     for name in sorted({name for node in snapshot.nodes for name in reported_volumes(node)}):
         ignored = (snapshot.nodes[id_] for id_ in ignored_nodes(snapshot, name))
-        nodes = [node for node in ignored if _may_add_files(snapshot, node, name)]
+        nodes = [node for node in ignored if _may_have_unique_files(snapshot, node, name)]
         if nodes and (service := next(users_of(snapshot, volume := volume_named(snapshot, name)), None)):
             shown, first = some_of(sorted(map(node_name, nodes))), min(nodes, key=node_name)
-            use = _commands_to_use_contents(snapshot, volume, first)
+            use = _commands_to_use_files_of_node(snapshot, volume, first)
             discard = f"to discard them: {swarmctl('volume rm --node {} {}', node_reference(snapshot, first), name)}"
             guess = f"Note that {MAY_REPLICATE}" if group_of(snapshot, service.spec) else ""
             advice = (
@@ -44,7 +44,7 @@ def ignored_contents_findings(snapshot: Snapshot) -> Iterator[Finding]:
             )
 
 
-def _may_add_files(snapshot: Snapshot, node: Node, name: str) -> bool:
+def _may_have_unique_files(snapshot: Snapshot, node: Node, name: str) -> bool:
     """Whether the node may have files that the volume lacks. An unused copy has none, unless the volume is lost or in
     conflict."""
     volume = volume_named(snapshot, name)
@@ -55,10 +55,10 @@ def _may_add_files(snapshot: Snapshot, node: Node, name: str) -> bool:
     )
 
 
-def _commands_to_use_contents(snapshot: Snapshot, volume: Volume, node: Node) -> str:
-    """The commands that replace the volume's contents with those on `node`.
+def _commands_to_use_files_of_node(snapshot: Snapshot, volume: Volume, node: Node) -> str:
+    """The commands that replace the volume's files with those on `node`.
 
-    If no ready node has usable contents, the command promotes those on `node`, so the tasks move there."""
+    If no ready node has usable files, the command promotes those on `node`, so the tasks move there."""
     name, there = volume.spec.name, node_reference(snapshot, node)
     holders = [each for each in nodes_reporting_volume(snapshot, name) if volume.home.node_id in ("", each.id)]
     ready = [node_reference(snapshot, each) for each in holders if each.status.state == NODE_STATE_READY]

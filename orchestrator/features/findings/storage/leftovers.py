@@ -1,4 +1,4 @@
-"""Reports the older contents that moved volumes have left on their former nodes.
+"""Reports *leftovers*: the outdated files that moved volumes have left on their former nodes.
 
 One note lists them all, so that a drain does not bury real problems under many findings.
 """

@@ -1,4 +1,7 @@
-"""Reports clusters with the label `swarm.quorum`, such as etcd, that are down because they lost their majority."""
+"""Reports clusters with the label `swarm.quorum`, such as etcd, that are down because they lost their majority.
+
+A *quorum* is such a cluster, and its *members* are the slots of the services that share the label's value.
+"""
 
 from collections.abc import Iterator, Sequence
 
@@ -34,7 +37,7 @@ def majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """One finding for each quorum that is down, under the name of its first service."""
     for quorum in all_quorums(snapshot):
         members = members_of(snapshot, quorum)
-        if not _is_down(members):
+        if not _has_lost_majority(members):
             continue
         needed, missing = majority_of(len(members)), [each for each in members if not each.is_healthy]
         problem = (
@@ -46,7 +49,7 @@ def majority_findings(snapshot: Snapshot) -> Iterator[Finding]:
         yield caused_by(causes_of_all(causes_if_down(snapshot.nodes.get(each.node_id)) for each in missing), found)
 
 
-def _is_down(members: Sequence[QuorumMember]) -> bool:
+def _has_lost_majority(members: Sequence[QuorumMember]) -> bool:
     """Whether the quorum has lost its majority. False if it starts for the first time, or is stopped as a whole."""
     if len(members) == 1 or has_majority(members) or all(each.service.stopped for each in members):
         return False
@@ -76,7 +79,7 @@ def add_quorum_state(snapshot: Snapshot, quorum: Quorum | None, found: Finding) 
         found.problem += state
         found.short_problem += state if found.short_problem else ""
         found.severity = WARNING if found.severity == CRITICAL else found.severity
-    elif found.kind in _LOST_DATA_KINDS and _is_down(members):
+    elif found.kind in _LOST_DATA_KINDS and _has_lost_majority(members):
         found.advice = (
             "bring its data back: start its host, and let it join again if it was removed. "
             f"Start no member empty while its quorum {quorum.name} has no majority"

@@ -1,4 +1,4 @@
-"""Backup repositories that are damaged, or that cannot be read back."""
+"""Reports backup repositories that are damaged, or that a periodic test read cannot read."""
 
 from collections.abc import Iterator
 
@@ -32,18 +32,18 @@ def read_back_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
                 "New backups there reuse it, and may not restore"
             )
             advice = "keep that repository for its older backups, and start a new one in another directory or bucket: "
-            yield _backup_finding(
+            yield _finding_for_volume_or_swarm(
                 subject, "backups-damaged", problem, advice + _command_to_change_target(snapshot, subject)
             )
         elif progress.problem and is_late and not subject.backup.problem and can_read(snapshot, subject):
             problem = f"has backups that could not be read back since {show_time(planned, '')}: {progress.problem}"
             advice = "remove the cause, and wait for the next attempt; or choose another target: "
-            yield _backup_finding(
+            yield _finding_for_volume_or_swarm(
                 subject, "backups-unread", problem, advice + _command_to_change_target(snapshot, subject)
             )
 
 
-def _backup_finding(subject: Subject, kind: Kind, problem: str, advice: str) -> Finding:
+def _finding_for_volume_or_swarm(subject: Subject, kind: Kind, problem: str, advice: str) -> Finding:
     if isinstance(subject, Volume):
         return finding("volume", subject.spec.name, kind, problem, advice)
     return finding("swarm", "", kind, f"The swarm's state {problem}", advice)

@@ -1,6 +1,10 @@
 """Gives a command for each way to continue with a lost or conflicting volume, and says what it loses.
 
-It also has the command that gives a volume copies, which prevent the loss.
+A volume is *lost* if the node with its files is down or no longer has them. It is *in conflict* if another node or a backup
+has writes that it lacks. A *candidate* is a set of files from which it could continue: a node's own files, a copy or a
+backup.
+
+This module also has the command that gives a volume copies, which prevent the loss.
 """
 
 from collections.abc import Iterable, Sequence
@@ -77,24 +81,24 @@ def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
     The text before them says what they lose."""
     found = sort_newest_first(candidates(snapshot, volume.spec.name))
     if quorum_using(snapshot, volume):
-        return _remedy_for_quorum_member(snapshot, volume, found)
-    found = _in_advised_order(snapshot, volume, found)
+        return _recovery_for_quorum_member(snapshot, volume, found)
+    found = _sort_candidates_for_advice(snapshot, volume, found)
     unpin = commands_to_unpin(snapshot, users_of(snapshot, volume), volume.home.node_id, volume.home.removed.hostname)
-    remedies = _remedies(snapshot, volume, found, unpin)
+    remedies = _recovery_commands_with_effects(snapshot, volume, found, unpin)
     commands = ", or: ".join(f"{command} ({effect})" for command, effect in remedies[:MAX_REMEDIES])
     if unpin and unpin in commands:
         commands = max(origin_of(snapshot, each.spec.labels) for each in users_of(snapshot, volume)).lasting(commands)
     may_start_empty = _start_empty_command(volume) in commands
     others = warn_of_dependents(snapshot, users_of(snapshot, volume)) if may_start_empty else ""
-    return _warning_of_loss(snapshot, volume, found, others) + commands
+    return _data_loss_warning(snapshot, volume, found, others) + commands
 
 
 def _start_empty_command(volume: Volume) -> str:
     return swarmctl("volume promote --empty {}", volume.spec.name)
 
 
-def _in_advised_order(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> list[Candidate]:
-    """Sorts the candidates: contents in use first, and copies on nodes that a failover would avoid last."""
+def _sort_candidates_for_advice(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> list[Candidate]:
+    """Sorts the candidates: the files in use first, and copies on nodes that a failover would avoid last."""
     ordered = list(found)
     if runs_despite_backup(snapshot, volume):
         ordered.sort(key=lambda each: not (each.is_own and each.node_id == volume.home.node_id))
@@ -104,19 +108,21 @@ def _in_advised_order(snapshot: Snapshot, volume: Volume, found: Sequence[Candid
     return ordered
 
 
-def _remedies(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], unpin: str) -> list[tuple[str, str]]:
+def _recovery_commands_with_effects(
+    snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], unpin: str
+) -> list[tuple[str, str]]:
     """Each command that recovers the volume, with a description of its effect.
 
     `unpin` has commands that remove constraints. They precede each command that starts the volume on a new node."""
     remedies = [
-        (_command_to_continue_from(snapshot, volume, each, found), _describe_effect(volume, each))
-        for each in filter(_is_usable, found)
+        (_command_to_continue_from(snapshot, volume, each, found), _describe_recovery(volume, each))
+        for each in filter(_is_reachable_and_has_files, found)
     ]
     absent = [each for each in found if not each.is_reachable and each.node_id != volume.home.node_id]
     better = f"a node that is down has {absent[0]}" if absent else ""
     empty = unpin + _start_empty_command(volume)
     has_copy = any(each.is_reachable and not each.is_own for each in found)
-    if not has_copy and (not remedies or _is_lost(snapshot, volume)):
+    if not has_copy and (not remedies or _has_lost_primary_node(snapshot, volume)):
         restore = unpin + swarmctl("volume restore --restart --node NODE {} < ARCHIVE", volume.spec.name)
         remedies.append((f"{restore}, or without a backup: {empty}", better or "no node has a copy"))
     elif better:
@@ -127,7 +133,7 @@ def _remedies(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], un
     return remedies
 
 
-def _is_usable(candidate: Candidate) -> bool:
+def _is_reachable_and_has_files(candidate: Candidate) -> bool:
     return candidate.is_reachable and not candidate.is_empty
 
 
@@ -135,33 +141,35 @@ def _has_only_backups(volume: Volume, found: Sequence[Candidate]) -> bool:
     return bool(found) and not volume.home.node_id and all(each.node is None for each in found)
 
 
-def _warning_of_loss(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], others: str) -> str:
+def _data_loss_warning(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate], others: str) -> str:
     """The warning that says which writes the recovery commands lose.
 
     Empty if the volume is not lost, and no other data seems to be at risk. `others` is the warning about other
     services, if there is one."""
     risks = (MAY_REPLICATE if may_be_member(snapshot, volume) else "") + others
-    if not risks and not _is_lost(snapshot, volume):
+    if not risks and not _has_lost_primary_node(snapshot, volume):
         return ""
     loss = "lose the writes that are missing from the copy or backup that you use"
-    if any(each.node is None for each in filter(_is_usable, found)) and _stack_with_backup_sets(snapshot, volume):
+    if any(each.node is None for each in filter(_is_reachable_and_has_files, found)) and _stack_with_backup_sets(
+        snapshot, volume
+    ):
         loss += ", and a restore of the stack loses the later writes of all its volumes"
     subject = f"{risks}You" if risks else "you"
     return f"{subject} {loss}. To accept that: "
 
 
-def _remedy_for_quorum_member(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> str:
-    """The command that recovers a quorum member's volume.
+def _recovery_for_quorum_member(snapshot: Snapshot, volume: Volume, found: Sequence[Candidate]) -> str:
+    """The command that recovers the volume of a member of a self-replicating cluster, such as etcd.
 
-    The member continues with the newest contents that it wrote itself, or else starts empty."""
+    The member continues with the newest files that it wrote itself, or else starts empty."""
     if (
         found
         and (best := found[0]).is_own
         and best.is_reachable
         and not best.is_empty
-        and not _is_lost(snapshot, volume)
+        and not _has_lost_primary_node(snapshot, volume)
     ):
-        return f"{_command_to_continue_from(snapshot, volume, best, found)} ({_describe_effect(volume, best)})"
+        return f"{_command_to_continue_from(snapshot, volume, best, found)} ({_describe_recovery(volume, best)})"
     unpin = commands_to_unpin(snapshot, users_of(snapshot, volume), volume.home.node_id, volume.home.removed.hostname)
     return (
         warn_of_dependents(snapshot, users_of(snapshot, volume)) + STARTS_EMPTY + unpin + _start_empty_command(volume)
@@ -185,11 +193,11 @@ def commands_to_unpin(snapshot: Snapshot, services: Iterable[Service], node_id: 
     return commands
 
 
-def _is_lost(snapshot: Snapshot, volume: Volume) -> bool:
+def _has_lost_primary_node(snapshot: Snapshot, volume: Volume) -> bool:
     return bool(volume.home.node_id) and is_lost(snapshot, volume)
 
 
-def _describe_effect(volume: Volume, chosen: Candidate) -> str:
+def _describe_recovery(volume: Volume, chosen: Candidate) -> str:
     differing = 0 if chosen.is_own else report_of(chosen.node, volume).comparison.differing
     if differing:
         return f"continues from {chosen}, which is known to differ in {file_count(differing)}"

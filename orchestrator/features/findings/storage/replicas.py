@@ -1,4 +1,4 @@
-"""Replicas that expect the same files, but run on several nodes with a volume on each."""
+"""Reports replicas that expect the same files, but run on several nodes with a separate volume on each."""
 
 from collections.abc import Iterator
 
@@ -41,7 +41,7 @@ def split_replica_findings(snapshot: Snapshot, service: Service) -> Iterator[Fin
             spec.name,
             "replicas-differ",
             problem,
-            _advice_to_merge_or_spread(snapshot, service, names, nodes),
+            _advice_to_share_or_separate_volumes(snapshot, service, names, nodes),
         )
 
 
@@ -68,7 +68,9 @@ def _nodes_by_slot(snapshot: Snapshot, service: Service) -> list[Node]:
     return [snapshot.nodes[id_] for id_ in ids if id_ in snapshot.nodes]
 
 
-def _advice_to_merge_or_spread(snapshot: Snapshot, service: Service, names: list[str], nodes: list[Node]) -> str:
+def _advice_to_share_or_separate_volumes(
+    snapshot: Snapshot, service: Service, names: list[str], nodes: list[Node]
+) -> str:
     kept, other = (node_reference(snapshot, node) for node in nodes[:2])
     users = sorted({each.spec.name for name in names for each in users_of(snapshot, volume_named(snapshot, name))})
     promotions = (swarmctl("volume promote --own --node {} {}", kept, name) for name in names)

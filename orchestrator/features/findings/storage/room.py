@@ -1,4 +1,4 @@
-"""Notes the disks that lack the room for the backup of a volume, or for its first copy. Unknown sizes cause no note."""
+"""Reports disks with too little free space for the backup of a volume, or for its first copy. Unknown sizes are ignored."""
 
 from collections.abc import Iterable, Iterator
 
@@ -29,9 +29,9 @@ def disk_space_finding(snapshot: Snapshot, volume: Volume, spec: VolumeSpec) -> 
     awaiting = filter(None, map(snapshot.nodes.get, sorted(set(copy_holders(volume)) - copied - {holder.id})))
     needs = [(holder, "a backup")] if spec.backups.target else []
     needs += [(node, "its copy") for node in awaiting if spec.copies.count or node.id == volume.home.next_node_id]
-    size = _reported_room(holder, spec.name).size_bytes
+    size = _reported_size_and_free_space(holder, spec.name).size_bytes
     for node, purpose in needs:
-        there = _reported_room(node, spec.name)
+        there = _reported_size_and_free_space(node, spec.name)
         if there.HasField("room_bytes") and size > there.room_bytes:
             needed, room = memory(size), memory(there.room_bytes)
             problem = f"needs {needed} on {node_name(node)} for {purpose}, but has room for {room}"
@@ -52,6 +52,6 @@ def room_warnings(snapshot: Snapshot, specs: Iterable[VolumeSpec]) -> Iterator[s
             yield f'volume "{spec.name}" {lack.problem}; {lack.advice}'
 
 
-def _reported_room(node: Node, volume: str) -> VolumeRoom:
+def _reported_size_and_free_space(node: Node, volume: str) -> VolumeRoom:
     reports = node.description.volume_room if node.status.state == NODE_STATE_READY else ()
     return next((each for each in reports if each.name == volume), VolumeRoom())

@@ -1,6 +1,9 @@
-"""Volumes whose primary node is lost, whose contents conflict, or whose copies are missing, late or in use.
+"""Reports volumes that are lost, in conflict or moving, or whose copies are missing or late.
 
-Notes name the replaced contents that nodes keep."""
+The *primary node* has the files that are in use, and a *copy* is a replica on another node. *Contents* are one set of a
+volume's files: those in use, a copy, a backup, or what a move left behind. A volume is *in conflict* if other contents have
+writes that it lacks. Notes name the *superseded* contents, which a failover or restore has replaced and which nodes keep.
+"""
 
 import math
 from collections.abc import Iterable, Iterator, Sequence
@@ -87,7 +90,7 @@ def _findings_of_volume(snapshot: Snapshot, volume: types.Volume, now: float) ->
     if problem := _unusable_volume_finding(snapshot, volume, now):
         yield problem
     if now - seconds_of(volume.rewind.at) < MENTIONED_FOR:
-        yield from _mismatched_volume_findings(snapshot, volume)
+        yield from _out_of_sync_with_stack_findings(snapshot, volume)
     if problem or not volume.home.node_id:
         return
     if volume.home.next_node_id:
@@ -124,7 +127,7 @@ def _unusable_volume_finding(snapshot: Snapshot, volume: types.Volume, now: floa
 
 
 def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
-    """Whether `volume_findings` reports a conflict of the volume's contents."""
+    """Whether the volume is reported as in conflict: it is not lost, but a user must choose which files to use."""
     return not (volume.home.node_id and is_lost(snapshot, volume)) and bool(_describe_conflict(snapshot, volume))
 
 
@@ -141,7 +144,7 @@ def copy_that_takes_over(snapshot: Snapshot, volume: types.Volume) -> CompleteCo
     return successor_copy(snapshot, volume) if fails_over and is_lost(snapshot, volume) else None
 
 
-def _failover_at(snapshot: Snapshot, volume: types.Volume) -> float:
+def _expected_failover_time(snapshot: Snapshot, volume: types.Volume) -> float:
     """The wall-clock time at which a copy takes over from a primary node that is down. 0 if the node is not down."""
     primary = snapshot.nodes.get(volume.home.node_id)
     since = 0.0 if primary is None or is_missing_on_primary(snapshot, volume) else seconds_of(primary.status.since)
@@ -153,7 +156,7 @@ def advice_to_wait_for_failover(snapshot: Snapshot, volumes: Sequence[types.Volu
     copies = [copy for volume in volumes if (copy := copy_that_takes_over(snapshot, volume))]
     if not copies or len(copies) < len(volumes):
         return ""
-    at = max(_failover_at(snapshot, volume) for volume in volumes)
+    at = max(_expected_failover_time(snapshot, volume) for volume in volumes)
     when = f"at {show_time(at, '', seconds=True)}" if at else "in a moment"
     return f"wait: the copy on {node_name(copies[0].node)} takes over by itself {when}"
 
@@ -168,7 +171,7 @@ def _lost_volume_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
     if copy is not None:
         where += f"; the copy on {node_name(copy.node)} will take over"
         advice = f"wait for that, or {advice}"
-        if at := _failover_at(snapshot, volume):
+        if at := _expected_failover_time(snapshot, volume):
             where += f" at {show_time(at, '', seconds=True)}"
             short = _describe_imminent_failover(copy, at - now)
     if best := copy or default_copy(snapshot, volume):
@@ -190,7 +193,7 @@ def _describe_imminent_failover(copy: CompleteCopy, seconds_left: float) -> str:
 
 def _moving_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
     source, target = map(snapshot.nodes.name_of, (volume.home.node_id, volume.home.next_node_id))
-    problem, node = _copy_problem(snapshot, volume), snapshot.nodes.get(volume.home.node_id)
+    problem, node = _last_copy_error(snapshot, volume), snapshot.nodes.get(volume.home.node_id)
     here = node_references(snapshot, [volume.home.node_id])
     back, held = swarmctl("volume move {} {}", volume.spec.name, here), report_of(node, volume)
     moves = f"moves from {source} to {target}"
@@ -214,7 +217,7 @@ def _late_copies_finding(snapshot: Snapshot, volume: types.Volume, now: float) -
     max_age = max(LATE, 5 * seconds_of(volume.spec.copies.every))
     wanted, copies = volume.spec.copies.count, copies_of(snapshot, volume)
     recent = [copy for copy in copies if now - seconds_of(copy.held.contents_at) < max_age]
-    age, problem = now - seconds_of(volume.home.since), _copy_problem(snapshot, volume)
+    age, problem = now - seconds_of(volume.home.since), _last_copy_error(snapshot, volume)
     remedy, causes = _advice_after_failed_copy(snapshot, volume, now), _causes_of_late_copies(snapshot, volume, recent)
     if len(recent if age >= max_age else copies) >= wanted or age < FIRST_COPY_GRACE_PERIOD:
         if not problem or volume.home.next_node_id:
@@ -290,9 +293,9 @@ def _unusable_copies_finding(snapshot: Snapshot, volume: types.Volume) -> Findin
 
 
 def _lost_writes_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
-    """The finding for a volume that has lost writes, because other contents were promoted.
+    """The note for a volume that now uses a copy or starts empty, and so lacks some writes.
 
-    `other_contents_findings` reports which node still has these writes."""
+    Another note says which node still has these writes."""
     name, at = volume.spec.name, seconds_of(volume.home.contents_at)
     contents = f"with its contents of {show_time(at, '', seconds=True)}" if at else "with an empty or restored volume"
     comparison = volume.home.comparison
@@ -310,7 +313,7 @@ def _lost_writes_finding(snapshot: Snapshot, volume: types.Volume) -> Finding:
     )
 
 
-def _mismatched_volume_findings(snapshot: Snapshot, volume: types.Volume) -> Iterator[Finding]:
+def _out_of_sync_with_stack_findings(snapshot: Snapshot, volume: types.Volume) -> Iterator[Finding]:
     """Reports that the volume returned to older contents, while other volumes of its stack kept later writes."""
     if ahead := volumes_with_later_writes(snapshot, volume.spec.name, volume.rewind):
         to = show_time(seconds_of(volume.rewind.to), "", seconds=True)
@@ -326,7 +329,7 @@ def _mismatched_volume_findings(snapshot: Snapshot, volume: types.Volume) -> Ite
         )
 
 
-def _advice_to_read_contents(snapshot: Snapshot, node: types.Node, volume: str) -> str:
+def _advice_to_read_files(snapshot: Snapshot, node: types.Node, volume: str) -> str:
     when = " when it is back" if node.status.state == types.NODE_STATE_DOWN else ""
     return (
         f"to read them{when}: {swarmctl('volume backup --node {} {} > FILE', node_reference(snapshot, node), volume)}"
@@ -334,11 +337,11 @@ def _advice_to_read_contents(snapshot: Snapshot, node: types.Node, volume: str) 
 
 
 def other_contents_findings(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
-    """Reports the contents that other nodes have of a volume that is in use on `node_id`.
+    """Reports the files that other nodes have of a volume that is in use on `node_id`.
 
-    The leftovers of moves are omitted, because `leftovers` reports them. Older contents are safe to remove once their
-    node has compared them with the volume. So are contents that a quorum member has given up, because it must never use
-    them again."""
+    The module `leftovers` reports the files that moves left behind, so they are omitted here. Older files are safe to
+    remove once their node has compared them with the volume. So are the files of a replaced member of a cluster such as
+    etcd, because it must never use them again."""
     found = candidates(snapshot, name)
     ours = contents_on_node(found, node_id, own=True)
     shown: list[str] = []
@@ -349,7 +352,7 @@ def other_contents_findings(snapshot: Snapshot, name: str, node_id: str) -> Iter
         other = contents_on_node(found, node.id, own=True)
         relation = None if ours is None or other is None else compare(ours.contents, other.contents)
         is_older = relation is Relation.OLDER
-        if not used.empty and node.id not in leftovers and not _is_set_aside(node, name):
+        if not used.empty and node.id not in leftovers and not _is_scheduled_for_removal(node, name):
             what = "older" if is_older else "may have writes of its own"
             if is_older and other is not None and not other.contents.compared:
                 is_older, what = False, "older, but not compared with the volume"
@@ -369,7 +372,7 @@ def other_contents_findings(snapshot: Snapshot, name: str, node_id: str) -> Iter
             name,
             "other-contents",
             f"is in use on {snapshot.nodes.name_of(node_id)}; other contents are on {', '.join(shown)}",
-            _advice_to_read_contents(snapshot, unique[0], name)
+            _advice_to_read_files(snapshot, unique[0], name)
             if unique
             else f"if you no longer need them{' (a copy there stays)' if has_copies else ''}: "
             + swarmctl("volume rm --node {} {}", older[0] if len(older) == 1 else "NODE", name),
@@ -395,7 +398,7 @@ def _superseded_volume_findings(snapshot: Snapshot) -> Iterator[Finding]:
 def _is_removable_superseded_volume(snapshot: Snapshot, node: types.Node, used: types.UsedVolume) -> bool:
     if node.status.state != types.NODE_STATE_READY or not is_superseded_volume(used.name):
         return False
-    if has_only_differing_files(snapshot, used) or _is_set_aside(node, used.name):
+    if has_only_differing_files(snapshot, used) or _is_scheduled_for_removal(node, used.name):
         return False
     return not any(users_of(snapshot, types.Volume(spec=types.VolumeSpec(name=used.name))))
 
@@ -419,8 +422,8 @@ def _superseded_contents_finding(
     return finding("volume", name, "contents-set-aside", problem, advice + way_back, severity=NOTE)
 
 
-def _is_set_aside(node: types.Node, name: str) -> bool:
-    """Whether the volume is an anonymous one that was set aside, and will be removed automatically."""
+def _is_scheduled_for_removal(node: types.Node, name: str) -> bool:
+    """Whether this is an anonymous volume that no task inherited, and that the swarm will remove by itself."""
     return any(each.volume.name == name for each in node.set_aside)
 
 
@@ -443,7 +446,7 @@ def _volumes_on_other_nodes(
             yield from ((node, used) for used in node.description.used_volumes if used.name == name)
 
 
-def _copy_problem(snapshot: Snapshot, volume: types.Volume) -> str:
+def _last_copy_error(snapshot: Snapshot, volume: types.Volume) -> str:
     """The problem that the primary node reports about its last copy."""
     node = snapshot.nodes.get(volume.home.node_id)
     held = node.description.volumes if node is not None else ()

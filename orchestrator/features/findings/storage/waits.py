@@ -1,7 +1,8 @@
-"""Words the advice for a task that waits for its data, from the cause in its status and the current snapshot.
+"""Builds the advice for a task that waits for its data, from the cause in its status (`Remedy`) and the current snapshot.
 
-The commands are the same for all kinds of volumes. If the node is up, the data can move, or the task can run there.
-Otherwise it continues from a copy or a backup (`remedies`). Only `volume promote --empty` starts it without its data.
+The commands are the same for all kinds of volumes. If the node with the data is up, the data can move, or the task can run
+there. Otherwise the task continues from a copy or a backup (see `remedies`). Only `volume promote --empty` starts it
+without its data.
 """
 
 from collections.abc import Iterator, Sequence
@@ -82,32 +83,35 @@ def explain_wait(snapshot: Snapshot, task: Task) -> str:
 def advise(snapshot: Snapshot, task: Task, spec: TaskSpec, remedy: Remedy) -> str:
     """The advice for a task that waits for its data for the reason in `remedy`.
 
-    `spec` covers the task's whole pod. Empty if `remedy` names a node that has been removed since."""
+    `spec` covers the task and its sidecars. Empty if `remedy` names a node that has been removed since."""
     service, data = snapshot.services.get(task.service_id) or Service(), remedy.data
-    volume = _volume_of(snapshot, task, data)
+    volume = _awaited_volume(snapshot, task, data)
     node, other = snapshot.nodes.get(data.node_id), snapshot.nodes.get(remedy.other_node_id)
     back = "let its host join again" if remedy.cause == Remedy.CAUSE_REMOVED_NODE else "bring the node back"
     match remedy.kind:
         case Remedy.KIND_NODE_UNUSABLE if node is not None and node.status.state == NODE_STATE_READY:
             on_node = _slot_data_on_node(snapshot, task, spec, data)
-            advice = _options_with_node_up(snapshot, task, service, node, on_node)
+            advice = _advice_if_node_is_up(snapshot, task, service, node, on_node)
         case Remedy.KIND_NODE_UNUSABLE if volume.home.node_id:
             advice = f"{back}. Or continue elsewhere: {remedy_commands(snapshot, volume)}"
         case Remedy.KIND_NODE_UNUSABLE:
-            commands = _commands_without_node(snapshot, service, data, _slot_data_on_node(snapshot, task, spec, data))
+            commands = _commands_if_node_is_lost(
+                snapshot, service, data, _slot_data_on_node(snapshot, task, spec, data)
+            )
             advice = f"{back}. Or continue elsewhere: {commands}"
         case Remedy.KIND_FILES_MISSING if volume.home.node_id:
             advice = f"bring the files back. Or continue elsewhere: {remedy_commands(snapshot, volume)}"
         case Remedy.KIND_FILES_MISSING if node is not None:
-            advice = (
-                f"bring the files back. Or start empty: {_commands_without_files(snapshot, service, data.name, node)}"
-            )
+            commands = _commands_if_files_are_missing(snapshot, service, data.name, node)
+            advice = f"bring the files back. Or start empty: {commands}"
         case Remedy.KIND_CONFLICT:
             advice = f"choose its contents: {remedy_commands(snapshot, volume_named(snapshot, data.name))}"
         case Remedy.KIND_VOLUMES_APART:
-            advice = f"to bring them together: {swarmctl('service move {} NODE', _move_reference(snapshot, task))}"
+            advice = (
+                f"to bring them together: {swarmctl('service move {} NODE', _service_move_argument(snapshot, task))}"
+            )
         case Remedy.KIND_STAYED_BEHIND if node is not None and other is not None:
-            ways = _reuniting_commands(snapshot, task, data.name, node, node_reference(snapshot, other))
+            ways = _commands_to_bring_volume_to_node(snapshot, task, data.name, node, node_reference(snapshot, other))
             advice = f"{back}. Or continue elsewhere: {', or: '.join(ways)}"
         case Remedy.KIND_OLD_WRITER if node is not None:
             advice = (
@@ -118,7 +122,7 @@ def advise(snapshot: Snapshot, task: Task, spec: TaskSpec, remedy: Remedy) -> st
     return advice
 
 
-def _volume_of(snapshot: Snapshot, task: Task, data: SlotData) -> Volume:
+def _awaited_volume(snapshot: Snapshot, task: Task, data: SlotData) -> Volume:
     """The declaration of the volume that the slot waits for, or a blank one."""
     is_volume = data.kind == SlotData.KIND_VOLUME
     return (snapshot.volumes.in_slot(data.name, task.service_name, task.slot) if is_volume else None) or Volume()
@@ -128,8 +132,8 @@ class _SlotDataOnNode(NamedTuple):
     """The volumes that a slot has on one node, and the commands that let the slot start without its data there."""
 
     volumes: list[str]
-    of_directories: str  # empty if it has none
-    of_all: str
+    give_up_directories: str  # empty if the slot has no host directories there
+    give_up_all: str
 
 
 def _slot_data_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: SlotData) -> _SlotDataOnNode:
@@ -144,35 +148,40 @@ def _slot_data_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: Slo
     )
 
 
-def _options_with_node_up(
-    snapshot: Snapshot, task: Task, service: Service, node: Node, release: _SlotDataOnNode
+def _advice_if_node_is_up(
+    snapshot: Snapshot, task: Task, service: Service, node: Node, on_node: _SlotDataOnNode
 ) -> str:
-    names, warning = release.volumes, empty_start_warning(snapshot, service)
-    may_move = not release.of_directories and all(
+    """The advice for a task that may not run on the node with its data, although that node is up.
+
+    The options that keep the data come first."""
+    names, warning = on_node.volumes, empty_start_warning(snapshot, service)
+    may_move = not on_node.give_up_directories and all(
         has_one_place(snapshot, volume_named(snapshot, name)) for name in names
     )
     # Only its directories keep its volumes from moving, so these need not be given up.
     without = (
-        "with its volumes, but without its host directories" if release.of_directories and names else "without its data"
+        "with its volumes, but without its host directories"
+        if on_node.give_up_directories and names
+        else "without its data"
     )
-    last = f"start it {without}{'; ' if warning else ': '}{warning}{release.of_directories or release.of_all}"
+    last = f"start it {without}{'; ' if warning else ': '}{warning}{on_node.give_up_directories or on_node.give_up_all}"
     return ". Or ".join((*_options_that_keep_data(snapshot, task, service, node, may_move=may_move), last))
 
 
-def _commands_without_node(snapshot: Snapshot, service: Service, data: SlotData, release: _SlotDataOnNode) -> str:
+def _commands_if_node_is_lost(snapshot: Snapshot, service: Service, data: SlotData, on_node: _SlotDataOnNode) -> str:
     unpin = commands_to_unpin(snapshot, [service], data.node_id, data.hostname)
     commands = empty_start_warning(snapshot, service) + unpin
     if quorum_of(service.spec):
-        commands += release.of_all
-    elif release.of_directories:
-        commands += f"{release.of_all} (starts without its data)"
+        commands += on_node.give_up_all
+    elif on_node.give_up_directories:
+        commands += f"{on_node.give_up_all} (starts without its data)"
     else:
-        restores = (swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name) for name in release.volumes)
-        commands += f"{' && '.join(restores)}, or without a backup: {unpin}{release.of_all}"
+        restores = (swarmctl("volume restore --restart --node NODE {} < ARCHIVE", name) for name in on_node.volumes)
+        commands += f"{' && '.join(restores)}, or without a backup: {unpin}{on_node.give_up_all}"
     return origin_of(snapshot, service.spec.labels).lasting(commands) if unpin else commands
 
 
-def _commands_without_files(snapshot: Snapshot, service: Service, name: str, node: Node) -> str:
+def _commands_if_files_are_missing(snapshot: Snapshot, service: Service, name: str, node: Node) -> str:
     remove = swarmctl("volume rm --node {} {}", node_reference(snapshot, node), name)
     restore = swarmctl("volume restore --node {} {} < ARCHIVE", node_reference(snapshot, node), name)
     return empty_start_warning(snapshot, service) + (
@@ -200,7 +209,9 @@ def _slot_volumes_on_node(snapshot: Snapshot, task: Task, spec: TaskSpec, data: 
 def _directory_reference(snapshot: Snapshot, task: Task, directory: Directory) -> str:
     """How a command names the directory: `web:/srv`, or `web.2:/srv` if that could mean several slots."""
     alike = (other for other in directories_of_service(snapshot, directory.service) if str(other) == str(directory))
-    is_ambiguous = _is_ambiguous(snapshot, [DataPlace(*other) for other in alike], directory.data.node_id)
+    is_ambiguous = _has_stranded_data_on_other_node(
+        snapshot, [DataPlace(*other) for other in alike], directory.data.node_id
+    )
     slot = f".{task.slot}" if is_ambiguous else ""
     return f"{directory.service.spec.name}{slot}:{directory.data.name}"
 
@@ -214,7 +225,8 @@ def _options_that_keep_data(
 ) -> Iterator[str]:
     """The ways to continue with the data of a node that is up."""
     if may_move:
-        yield f"move it to another node with its data: {swarmctl('service move {} NODE', _move_reference(snapshot, task))}"
+        move = swarmctl("service move {} NODE", _service_move_argument(snapshot, task))
+        yield f"move it to another node with its data: {move}"
     if node.spec.availability in (AVAILABILITY_DRAIN, AVAILABILITY_PAUSE):
         activate = swarmctl("node update --availability active {}", node_reference(snapshot, node))
         yield f"let that node run tasks again: {activate}"
@@ -234,13 +246,16 @@ def _volume_references(snapshot: Snapshot, task: Task, service: Service, names: 
         yield f"{task.service_name}.{task.slot}:{name}" if own.get(name) and node_ids - {own[name]} else name
 
 
-def _is_ambiguous(snapshot: Snapshot, places: Sequence[DataPlace], node_id: str) -> bool:
+def _has_stranded_data_on_other_node(snapshot: Snapshot, places: Sequence[DataPlace], node_id: str) -> bool:
     return any(each.data.node_id != node_id and is_stranded(snapshot, each) for each in places)
 
 
-def _reuniting_commands(snapshot: Snapshot, task: Task, name: str, holder: Node, node: str) -> Iterator[str]:
+def _commands_to_bring_volume_to_node(
+    snapshot: Snapshot, task: Task, name: str, holder: Node, node: str
+) -> Iterator[str]:
+    """Yields the ways to get the volume `name` from `holder` to `node`, where the slot's other data is."""
     if holder.status.state == NODE_STATE_READY:
-        yield swarmctl("service move {} {}", _move_reference(snapshot, task), node) + " (takes the volume along)"
+        yield swarmctl("service move {} {}", _service_move_argument(snapshot, task), node) + " (takes the volume along)"
     volume, empty = volume_named(snapshot, name), swarmctl("volume promote --empty --node {} {}", node, name)
     others = warn_of_dependents(snapshot, users_of(snapshot, volume))
     if quorum_using(snapshot, volume):
@@ -252,7 +267,7 @@ def _reuniting_commands(snapshot: Snapshot, task: Task, name: str, holder: Node,
     yield f"without its contents; {others}To accept that: {empty}" if others else f"without its contents: {empty}"
 
 
-def _move_reference(snapshot: Snapshot, task: Task) -> str:
+def _service_move_argument(snapshot: Snapshot, task: Task) -> str:
     """The argument for `service move`: SERVICE.SLOT if each slot has its own volumes, and otherwise the service's
     name."""
     revision = snapshot.revisions.get(task.revision_id)

@@ -1,6 +1,7 @@
-"""Alerts that fire, and expressions that have no effect. `prometheus.expression_watch` asks Prometheus.
+"""Reports alerts that fire, and PromQL expressions that have no effect.
 
-These findings are about what a service does, and not about the swarm. So they have `Finding.from_metrics`.
+A *reading* is Prometheus's last result for one expression; `prometheus.expression_watch` collects them. These findings are
+about what a service does, and not about the swarm. So they have `Finding.from_metrics`.
 """
 
 from collections.abc import Iterator, Mapping
@@ -19,7 +20,7 @@ from orchestrator.features.findings.finding import NOTE, WARNING, OpenKind, Read
 
 SLOW, AUTOSCALING = "slow-responses", "autoscaling"  # with the kinds of a service's alerts, they name its readings
 GRACE_PERIOD = 90.0  # seconds for which a trouble must last; a new task has no rate for a minute
-_TROUBLES = {
+_TEXTS_BY_TROUBLE = {
     Trouble.REFUSED: (
         "Prometheus refuses the expression",
         "correct it; a common cause is an operator that finds several series with the same labels on one side",
@@ -66,7 +67,7 @@ def alert_findings(snapshot: Snapshot, readings: Mapping[ReadingKey, Reading]) -
     is_monitored = has_monitoring(snapshot)
     for service in snapshot.services:
         for found in (
-            _reading_findings(snapshot, readings, service)
+            _expression_result_findings(snapshot, readings, service)
             if is_monitored
             else _monitoring_off_findings(snapshot, service)
         ):
@@ -83,7 +84,7 @@ def _monitoring_off_findings(snapshot: Snapshot, service: Service) -> Iterator[F
         yield finding("service", service.spec.name, "no-monitoring", problem, advice, severity=NOTE)
 
 
-def _reading_findings(
+def _expression_result_findings(
     snapshot: Snapshot, readings: Mapping[ReadingKey, Reading], service: Service
 ) -> Iterator[Finding]:
     name = service.spec.name
@@ -106,7 +107,7 @@ def _reading_findings(
 
 def _bad_expression_findings(name: str, effect: str, reading: Reading, severity: str) -> Iterator[Finding]:
     if reading.trouble and reading.seen_at - reading.troubled_since >= GRACE_PERIOD:
-        cause, advice = _TROUBLES[reading.trouble]
+        cause, advice = _TEXTS_BY_TROUBLE[reading.trouble]
         problem = f"{effect}: {cause.format(some_of(reading.missing))}"
         yield finding(
             "service", name, "bad-expression", problem, advice, severity=severity, since=reading.troubled_since

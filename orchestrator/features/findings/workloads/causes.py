@@ -64,19 +64,19 @@ def _causes_in_slot(snapshot: Snapshot, service: types.Service, slot: Sequence[t
     """Why the slot's newest task is not healthy. `slot` has its tasks, oldest first."""
     task = next(filter(is_wanted, reversed(slot)))
     if (remedy := remedy_of(task)) is not None:
-        return _causes_of_wait(snapshot, remedy)
+        return _causes_of_wait_for_data(snapshot, remedy)
     if is_ended(task) or task.consecutive_failures:
         return ()
     if on_lost_node := causes_if_down(snapshot.nodes.get(task.node_id)):
         return on_lost_node
     last_node_id = next((each.node_id for each in reversed(slot) if each.node_id and each.id != task.id), "")
     if cause_of(task.status) == types.TASK_CAUSE_NO_SUITABLE_NODE:
-        return list(_causes_of_missing_node(snapshot, service, task, last_node_id))
+        return list(_causes_of_unplaced_task(snapshot, service, task, last_node_id))
     is_recent = now - seconds_of(task.meta.created_at) < HOST_LOSS_RECOVERY_TIME
     return causes_if_down(snapshot.nodes.get(last_node_id)) if is_recent else ()
 
 
-def _causes_of_wait(snapshot: Snapshot, remedy: types.Remedy) -> Causes:
+def _causes_of_wait_for_data(snapshot: Snapshot, remedy: types.Remedy) -> Causes:
     """Why a task waits for its data. The volume's finding comes first, because it is the nearest cause."""
     if remedy.kind == types.Remedy.KIND_CONFLICT:
         return [cause("volume", remedy.data.name, "contents-conflict")]
@@ -85,7 +85,7 @@ def _causes_of_wait(snapshot: Snapshot, remedy: types.Remedy) -> Causes:
     return [cause("volume", volume.spec.name, "home-lost"), *of_node] if is_volume_lost else of_node
 
 
-def _causes_of_missing_node(
+def _causes_of_unplaced_task(
     snapshot: Snapshot, service: types.Service, task: types.Task, last_node_id: str
 ) -> Iterator[FindingKey]:
     """Yields the findings of the nodes that would take the task if they were up and had disk space.
@@ -113,7 +113,7 @@ def add_causes_from_dependencies(
 
     A problem that began well before the outage is not its effect. `now` is the wall-clock time."""
 
-    def began(found: Finding) -> float:
+    def start_time_of(found: Finding) -> float:
         return min(observed.dates.get(key_of(found), now), seconds_of(found.since) or now)
 
     symptoms = [each for each in findings if each.type == "service" and each.kind in _SYMPTOMS]
@@ -123,7 +123,7 @@ def add_causes_from_dependencies(
             continue
         affected = _service_and_its_clients(snapshot, service)
         for each in symptoms:
-            if each.name in affected and began(each) >= began(outage) - HOST_LOSS_DETECTION_TIME:
+            if each.name in affected and start_time_of(each) >= start_time_of(outage) - HOST_LOSS_DETECTION_TIME:
                 caused_by([FindingKey(type=outage.type, name=outage.name, kind=outage.kind)], each)
 
 

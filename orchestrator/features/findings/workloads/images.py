@@ -25,10 +25,10 @@ def image_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     needed = (each for each in catalog.table(snapshot) if each.used or catalog.images_built_on(snapshot, each))
     for image in sorted(needed, key=lambda each: each.id):
         for variant in image.variants:
-            yield from _variant_findings(snapshot, image, variant, now)
+            yield from _platform_variant_findings(snapshot, image, variant, now)
 
 
-def _describe_need(snapshot: Snapshot, image: Image, running: list[str]) -> str:
+def _describe_what_needs_image(snapshot: Snapshot, image: Image, running: list[str]) -> str:
     """Says what needs the image, for example `service web needs`. Empty if nothing needs the image."""
     if running:
         return f"services {some_of(running)} need" if len(running) > 1 else f"service {running[0]} needs"
@@ -45,7 +45,9 @@ def image_subject(snapshot: Snapshot, image: Image) -> str:
     return f"{name}@{image.id[7:19]}"
 
 
-def _variant_findings(snapshot: Snapshot, image: Image, variant: ImageVariant, now: float) -> Iterator[Finding]:
+def _platform_variant_findings(
+    snapshot: Snapshot, image: Image, variant: ImageVariant, now: float
+) -> Iterator[Finding]:
     holders = catalog.live_holders(snapshot, variant)
     if len(holders) >= min(2, len(snapshot.nodes)):
         return
@@ -54,7 +56,7 @@ def _variant_findings(snapshot: Snapshot, image: Image, variant: ImageVariant, n
         for each in catalog.services_of(snapshot, image)
         if catalog.service_uses_image(snapshot, each, image)
     ]
-    if not (need := _describe_need(snapshot, image, running)):
+    if not (need := _describe_what_needs_image(snapshot, image, running)):
         return
     name = image_subject(snapshot, image)
     subject = f"for {show_platform(variant.platform)} " if image.index else ""

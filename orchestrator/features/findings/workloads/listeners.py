@@ -1,4 +1,7 @@
-"""Services whose tasks run, but do not listen where a route or a published port leads. Agents report the candidates."""
+"""Reports services whose tasks run, but do not listen on the port of a route or on a published port.
+
+Agents report the suspect tasks with the ports on which they listen. This module checks those against the current routes.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Services whose processes the kernel has killed for memory, even if their tasks keep running."""
+"""Reports services whose processes the kernel's OOM killer has killed, even if their tasks keep running."""
 
 from collections.abc import Iterator
 
@@ -15,7 +15,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.finding import NOTE, WARNING, finding
 
 MENTIONED_FOR = 3600.0  # seconds after a task's last kill
-REPEATED = 3  # kills from which they are a problem
+KILLS_FOR_WARNING = 3
 
 
 def memory_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
@@ -43,7 +43,7 @@ def memory_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             f"ran out of memory on {nodes}: the kernel killed {count} of its processes, the last at "
             f"{show_time(last, '')}. " + (f"Its limit is {memory(limit)}" if limit else "It has no limit"),
             _memory_advice(snapshot, service, limit),
-            severity=WARNING if count >= REPEATED else NOTE,
+            severity=WARNING if count >= KILLS_FOR_WARNING else NOTE,
         )
 
 

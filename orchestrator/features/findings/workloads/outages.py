@@ -20,14 +20,12 @@ from orchestrator.features.findings.causes import caused_by, causes_if_down
 from orchestrator.features.findings.finding import CRITICAL, NOTE, finding
 
 STALLED_AFTER = 600.0  # seconds
-RESTART_GRACE_PERIOD = (
-    20.0  # seconds in which a restarted task may become ready, beyond the start period of its health check
-)
+RESTART_GRACE_PERIOD = 20.0  # seconds for a restarted task to become ready, after its health check's start period
 FIRST_START_GRACE_PERIOD = 60.0  # seconds in which a new service with a route or a published port may be unreachable
 
 
 def start_timeout(service: types.Service) -> float:
-    """Seconds that a new service may have no running task, and that a starting task may stay in one state."""
+    """The seconds after which a new service without a running task is down, and a task that is still starting is stalled."""
     return STALLED_AFTER + seconds_of(service.spec.task.container.health.start_period)
 
 

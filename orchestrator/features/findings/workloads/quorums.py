@@ -1,4 +1,4 @@
-"""Quorums that the loss of one host would stop."""
+"""Reports clusters with the label `swarm.quorum`, such as etcd, that would lose their majority with a single host."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence

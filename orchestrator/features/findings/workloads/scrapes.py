@@ -1,4 +1,4 @@
-"""Services whose label `prometheus.port` is invalid, or that the swarm's Prometheus cannot read."""
+"""Reports services whose label `prometheus.port` is invalid, or that the swarm's Prometheus cannot read."""
 
 from collections.abc import Iterator, Mapping
 
@@ -15,7 +15,7 @@ from orchestrator.core.store import Snapshot
 from orchestrator.features.findings.finding import NOTE, WARNING, Unscraped, finding
 
 GRACE_PERIOD = 45.0  # seconds; Prometheus needs 35 to find and read a new task
-MAX_AGE = 60.0  # seconds for which an answer of Prometheus counts
+MAX_AGE = 60.0  # seconds after which an answer of Prometheus is ignored
 
 
 def scrape_findings(snapshot: Snapshot, unscraped: Mapping[str, Unscraped], now: float) -> Iterator[Finding]:
@@ -34,7 +34,7 @@ def scrape_findings(snapshot: Snapshot, unscraped: Mapping[str, Unscraped], now:
             yield from (
                 _failed_scrape_findings(snapshot, service, seen)
                 if seen.failures
-                else [_missing_target_finding(service, seen)]
+                else [_missing_scrape_target_finding(service, seen)]
             )
 
 
@@ -55,7 +55,7 @@ def _failed_scrape_findings(snapshot: Snapshot, service: types.Service, seen: Un
     )
 
 
-def _missing_target_finding(service: types.Service, seen: Unscraped) -> Finding:
+def _missing_scrape_target_finding(service: types.Service, seen: Unscraped) -> Finding:
     state = "is scraped without limits, and its dashboard lacks its metrics" if seen.is_direct else "is not scraped"
     return finding(
         "service",

@@ -1,4 +1,4 @@
-"""Services that are stopped or down, lack tasks, keep failing, or are stalled."""
+"""Reports services that are stopped or down, lack tasks, keep failing, or are stalled."""
 
 from collections.abc import Iterator, Sequence
 
@@ -74,7 +74,7 @@ def service_findings(snapshot: Snapshot, now: float, faults: Faults = STRICT) ->
                     yield _stopped_finding(service)
                 if closed := _routes_in_maintenance(service.spec):
                     yield _maintenance_finding(snapshot, service.spec, closed)
-                yield from _closed_path_findings(service.spec)
+                yield from _closed_route_findings(service.spec)
                 if service.HasField("canary"):
                     yield _canary_finding(snapshot, counts, service, now)
         with faults.guard(STEP, kinds.SERVICE, service.id):
@@ -89,7 +89,7 @@ def _task_findings(snapshot: Snapshot, counts: TaskCounts, service: types.Servic
     tasks = [task for task in snapshot.tasks.of_service(service.id) if not task.canary]
     tasks = [task for task in tasks if task.slot not in held or not is_ended(task)]
     crashing = _crashing_finding(snapshot, service, tasks, found, now)
-    severity = crashing.severity if crashing else _severity(service, found)
+    severity = crashing.severity if crashing else _severity_of_missing_tasks(service, found)
     if is_paused(service):
         yield _paused_update_finding(snapshot, service, severity, now)
     elif waiting := next((task for task in tasks if is_live(task) and remedy_of(task)), None):
@@ -102,10 +102,10 @@ def _task_findings(snapshot: Snapshot, counts: TaskCounts, service: types.Servic
         lack = _lacks_tasks_finding(snapshot, service, tasks, found, reason)
         yield caused_by(causes_of_missing_tasks(snapshot, service, now), lack)
     else:
-        for each in _progress_findings(snapshot, service, tasks, found, now):
+        for each in _slow_start_findings(snapshot, service, tasks, found, now):
             yield caused_by(causes_of_missing_tasks(snapshot, service, now), each, needs_advice=not each.note)
     yield from abandoned_findings(snapshot, service, tasks, found)
-    yield from _held_findings(snapshot, service, found, now, is_drain_held=bool(held))
+    yield from _blocked_update_or_drain_findings(snapshot, service, found, now, is_drain_held=bool(held))
     yield from _recent_event_findings(snapshot, service, tasks, now)
 
 
@@ -171,7 +171,7 @@ def _crashing_finding(
 def _severity_of_crashes(service: types.Service, tasks: Sequence[types.Task], found: Counts, now: float) -> str:
     """Crashes are critical if no task runs steadily, even while one runs between two crashes."""
     is_down = not is_job(service.spec) and not service.stopped and not has_steady_task(tasks, now)
-    return CRITICAL if is_down else _severity(service, found)
+    return CRITICAL if is_down else _severity_of_missing_tasks(service, found)
 
 
 def _failed_run_finding(counts: TaskCounts, service: types.Service) -> Finding | None:
@@ -197,12 +197,12 @@ def _lacks_tasks_finding(
         "lacks-tasks",
         f"lacks tasks ({_describe_running_count(found)}): {reason}",
         explain if unplaced else _advice_for_failed_task(snapshot, service, newest_failed(tasks)),
-        severity=_severity(service, found),
+        severity=_severity_of_missing_tasks(service, found),
         since=_earliest_creation_time(unplaced),
     )
 
 
-def _held_findings(
+def _blocked_update_or_drain_findings(
     snapshot: Snapshot, service: types.Service, found: Counts, now: float, *, is_drain_held: bool
 ) -> Iterator[Finding]:
     """Reports an update or a drain that cannot stop a task until a user acts."""
@@ -214,7 +214,7 @@ def _held_findings(
         yield finding("service", service.spec.name, "held", f"waits: {hold.reason}", hold.advice)
 
 
-def _progress_findings(
+def _slow_start_findings(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], found: Counts, now: float
 ) -> Iterator[Finding]:
     """Reports a service that is stalled, down, not ready or still starting, although its tasks have not failed."""
@@ -227,17 +227,27 @@ def _progress_findings(
         logs = swarmctl("service logs {}", name)
         advice = f"{logs}; if it is not converting its data, {advice_for_paused_update(snapshot, service, now)}"
     since = _earliest_creation_time(unplaced)
-    if reason and (lacks_node or _is_stalled(service, tasks, now)):
+    if reason and (lacks_node or _has_stalled_task(service, tasks, now)):
         verb = "cannot continue its update" if _is_updating(service) else "does not start"
         problem = f"{verb} ({_describe_running_count(found)}): {reason}"
-        yield finding("service", name, "stalled", problem, advice, severity=_severity(service, found), since=since)
+        yield finding(
+            "service",
+            name,
+            "stalled",
+            problem,
+            advice,
+            severity=_severity_of_missing_tasks(service, found),
+            since=since,
+        )
     elif why := why_down(snapshot, service, tasks, found, now):
         yield finding("service", name, "down", f"is down: {why}", advice, severity=CRITICAL)
     elif (unready := unready_task(snapshot, service, found, now)) is not None:
         which = task_name(name, unready.slot, unready.node_id)
         problem = f"has {found.healthy} of {found.desired} tasks ready: {which}: {unready.status.message or 'starting'}"
         advice = swarmctl("service logs {}", name)
-        yield finding("service", name, "not-ready", problem, advice, severity=_severity(service, found))
+        yield finding(
+            "service", name, "not-ready", problem, advice, severity=_severity_of_missing_tasks(service, found)
+        )
     elif reason:
         yield finding(
             "service",
@@ -255,7 +265,7 @@ def _progress_findings(
 def _lacks_tasks(found: Counts) -> bool:
     """Whether fewer tasks run than the controllers try to run.
 
-    `abandoned_findings` reports the missing tasks that the controllers will not start."""
+    The module `outages` reports the missing tasks that the controllers will not start."""
     return found.running < min(found.left, found.expected)
 
 
@@ -267,7 +277,7 @@ def _earliest_creation_time(tasks: Sequence[types.Task]) -> float:
     return min((seconds_of(task.meta.created_at) for task in tasks), default=0.0)
 
 
-def _severity(service: types.Service, found: Counts) -> str:
+def _severity_of_missing_tasks(service: types.Service, found: Counts) -> str:
     return CRITICAL if found.left and not found.healthy and not is_job(service.spec) else WARNING
 
 
@@ -300,7 +310,8 @@ def _routes_in_maintenance(spec: types.ServiceSpec) -> list[str]:
     return [route_name(each) for each in routes if each.maintenance or (spec.maintenance and not each.redirect)]
 
 
-def _closed_path_findings(spec: types.ServiceSpec) -> Iterator[Finding]:
+def _closed_route_findings(spec: types.ServiceSpec) -> Iterator[Finding]:
+    """Reports paths that answer 503, so that the removal of their protected route does not expose them."""
     if closed := list(filter(is_closed, spec.routes)):
         problem = (
             f"answers 503 at {some_of([route_name(each) for each in closed])}, because its protected route was removed"
@@ -318,7 +329,9 @@ def _maintenance_finding(snapshot: Snapshot, spec: types.ServiceSpec, routes: Se
 
 
 def _canary_finding(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now: float) -> Finding:
-    """The finding for a service with a canary. A canary waits for a decision, so it is always worth a note."""
+    """The finding for a service with a canary: extra tasks that try a change before it replaces any task.
+
+    Even a healthy canary gets a note, because it waits for a user's decision."""
     name, canary = service.spec.name, service.canary
     what, since = f"has a canary of revision {canary.revision}", seconds_of(canary.started_at)
     running, end = len(counts.canary_tasks(service)), swarmctl("service rollback {}", name)
@@ -359,13 +372,13 @@ def _recent_event_findings(
             _advice_after_rollback(snapshot, service),
             since=since,
         )
-    yield from _left_data_findings(snapshot, service, tasks, now)
+    yield from _data_on_other_nodes_findings(snapshot, service, tasks, now)
 
 
 def _advice_after_rollback(snapshot: Snapshot, service: types.Service) -> str:
     """The advice for a service whose update was rolled back."""
     origin, stay = origin_of(snapshot, service.spec.labels), swarmctl("service update {}", service.spec.name)
-    if rotation := _rotation_to_repeat(snapshot, service):
+    if rotation := _secret_or_config_update_to_repeat(snapshot, service):
         correct = f"correct the new content: `{rotation}`"
     elif origin.stack:
         correct = f"correct the update and {origin.deploy()}"
@@ -375,23 +388,23 @@ def _advice_after_rollback(snapshot: Snapshot, service: types.Service) -> str:
     return f"{correct}. To stay with this version: {stay}"
 
 
-def _rotation_to_repeat(snapshot: Snapshot, service: types.Service) -> str:
+def _secret_or_config_update_to_repeat(snapshot: Snapshot, service: types.Service) -> str:
     """The `secret update` or `config update` command to repeat, if that caused the failed update. Otherwise empty."""
     last = next((edit for edit in reversed(service.edits) if edit.revision_id != edit.served_revision_id), None)
     if last is None or last.release or (failed := snapshot.revisions.get(last.revision_id)) is None:
         return ""
-    running = _file_ids(service.spec.task)
-    tried = _file_ids(failed.spec.task)
+    running = _secret_and_config_ids(service.spec.task)
+    tried = _secret_and_config_ids(failed.spec.task)
     return next((command for command, id_ in tried.items() if running.get(command, id_) != id_), "")
 
 
-def _file_ids(task: types.TaskSpec) -> dict[str, str]:
+def _secret_and_config_ids(task: types.TaskSpec) -> dict[str, str]:
     """The ids of the task's secrets and configs, keyed by the command that updates each."""
     secrets = {swarmctl("secret update {} FILE", each.name): each.id for each in secrets_of(*containers_of(task))}
     return secrets | {swarmctl("config update {} FILE", each.name): each.id for each in configs_of(task)}
 
 
-def _left_data_findings(
+def _data_on_other_nodes_findings(
     snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float
 ) -> Iterator[Finding]:
     """Reports volumes of a single-replica service that also exist on other nodes, if its task started recently."""
@@ -426,8 +439,8 @@ def _is_updating(service: types.Service) -> bool:
     return service.update_status.state in IN_PROGRESS
 
 
-def _is_stalled(service: types.Service, tasks: Sequence[types.Task], now: float) -> bool:
-    """Whether a task has been starting for very long."""
+def _has_stalled_task(service: types.Service, tasks: Sequence[types.Task], now: float) -> bool:
+    """Whether a task has stayed in one state before `running` for longer than the start timeout."""
     timeout = start_timeout(service)
     return any(
         is_live(task)

@@ -20,7 +20,7 @@ from orchestrator.core.store.tables import node_name
 from orchestrator.features.findings.finding import CRITICAL, NOTE, WARNING, finding
 
 MAX_NAMED = 3  # destinations
-FULL = 0.98  # of a limit; a write fails before the last byte is used
+FULL_SHARE = 0.98  # of a limit; a write fails before the last byte is used
 _DESTINATION = re.compile(r"[0-9]{1,3}(\.[0-9]{1,3}){3}:[0-9]{1,5}")  # one port of one address, and never a subnet
 
 type Reports = list[tuple[types.Node, types.LimitReport]]
@@ -41,8 +41,10 @@ def team_limit_findings(snapshot: Snapshot) -> Iterator[Finding]:
         own = sorted(
             _reports_from_service_nodes(snapshot, service, reports[service.id]), key=lambda pair: node_name(pair[0])
         )
-        yield from (_large_volume_finding(team.spec, service, *pair) for pair in own if pair[1].volume)
-        if refused := {_destination(snapshot, report) for _, report in own if _DESTINATION.fullmatch(report.refused)}:
+        yield from (_volume_size_limit_finding(team.spec, service, *pair) for pair in own if pair[1].volume)
+        if refused := {
+            _refused_destination(snapshot, report) for _, report in own if _DESTINATION.fullmatch(report.refused)
+        }:
             yield _refused_egress_finding(team.spec, service, sorted(refused))
         yield from _misplaced_task_findings(snapshot, team.spec, service)
 
@@ -66,7 +68,7 @@ def _no_limits_findings(cluster: types.Cluster | None) -> Iterator[Finding]:
         )
 
 
-def _destination(snapshot: Snapshot, report: types.LimitReport) -> str:
+def _refused_destination(snapshot: Snapshot, report: types.LimitReport) -> str:
     """The refused destination, in the form that `team update --allow-add egress=` takes."""
     address, _, port = report.refused.partition(":")
     is_gateway = any(address == network.gateway.partition("/")[0] for network in snapshot.networks)
@@ -88,11 +90,11 @@ def _refused_egress_finding(team: TeamSpec, service: types.Service, destinations
     )
 
 
-def _large_volume_finding(
+def _volume_size_limit_finding(
     team: TeamSpec, service: types.Service, node: types.Node, report: types.LimitReport
 ) -> Finding:
     sizes = f"{wording.memory(report.size_bytes)} of {wording.memory(report.limit_bytes)} on {node_name(node)}"
-    is_full = report.size_bytes >= report.limit_bytes * FULL
+    is_full = report.size_bytes >= report.limit_bytes * FULL_SHARE
     state = "is nearly at"
     if is_full:
         state = "is full at" if report.is_enforced else "has reached"

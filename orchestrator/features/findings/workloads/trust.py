@@ -1,4 +1,4 @@
-"""Services and plugins whose images violate a trust rule."""
+"""Reports services and plugins whose images violate a trust rule."""
 
 from collections.abc import Iterator
 from itertools import islice
