@@ -1,5 +1,5 @@
 """Says what the loss, drain or removal of nodes would break. Pure.
 
-`playing` runs the real controllers on a snapshot, so the forecast has no rules of its own for placement or failover.
+`simulation` runs the real controllers on a snapshot, so the forecast has no rules of its own for placement or failover.
 `services`, `volumes`, `images` and `domains` read the result, and `report` puts it together.
 """

@@ -10,14 +10,16 @@ from swarm.v1.overview_pb2 import Effect
 from orchestrator.core.queries.floating import election_of, why_not_candidate
 from orchestrator.core.queries.proxies import proxy_nodes
 from orchestrator.features.findings.routes.proxies import command_to_choose_proxies
-from orchestrator.features.forecast.playing import Play
+from orchestrator.features.forecast.simulation import Simulation
 from orchestrator.features.forecast.volumes import MORE_MANAGERS
 from orchestrator.features.https.records import dns_names
 
 
-def domain_effects(play: Play, services: Sequence[types.Service], effects: Sequence[Effect]) -> list[Effect]:
+def domain_effects(
+    simulation: Simulation, services: Sequence[types.Service], effects: Sequence[Effect]
+) -> list[Effect]:
     of_services = {each.name: each for each in effects if each.type == "service"}
-    outcome, reason, advice = _proxy_outcome(play)
+    outcome, reason, advice = _proxy_outcome(simulation)
     domains: dict[str, Effect] = {}
     for service in services:
         for route in service.spec.routes:
@@ -28,21 +30,21 @@ def domain_effects(play: Play, services: Sequence[types.Service], effects: Seque
     return list(domains.values())
 
 
-def _proxy_outcome(play: Play) -> tuple[str, str, str]:
+def _proxy_outcome(simulation: Simulation) -> tuple[str, str, str]:
     """Whether visitors still reach a proxy: the outcome, the reason and the advice."""
-    lost = [node for node in proxy_nodes(play.before) if play.is_lost(node.id)]
-    left = [node for node in proxy_nodes(play.after) if node.status.state != types.NODE_STATE_DOWN]
-    floats = election_of(play.before) is not None
+    lost = [node for node in proxy_nodes(simulation.before) if simulation.is_lost(node.id)]
+    left = [node for node in proxy_nodes(simulation.after) if node.status.state != types.NODE_STATE_DOWN]
+    floats = election_of(simulation.before) is not None
     if not left or (floats and all(map(why_not_candidate, left))):
         return (
             NEEDS_PERSON,
             "no proxy node would be left for it",
-            f"let more nodes be proxies: {command_to_choose_proxies(play.before)}",
+            f"let more nodes be proxies: {command_to_choose_proxies(simulation.before)}",
         )
     if any(node.description.proxy_addresses for node in lost):
         return RETURNS, "the floating address would move", ""
-    if lost and dns_names(play.before):
-        if play.has_quorum:
+    if lost and dns_names(simulation.before):
+        if simulation.has_quorum:
             return RETURNS, "its DNS records would change, which clients notice after their TTL", ""
         return NEEDS_PERSON, "no manager would change its DNS records", MORE_MANAGERS
     if lost and not floats:

@@ -9,22 +9,24 @@ from swarm.v1.types_pb2 import Node, Service
 from orchestrator.core.images.catalog import images_only_on
 from orchestrator.core.store.tables import node_name
 from orchestrator.core.volumes.failover_images import failover_volumes, images_of
-from orchestrator.features.forecast.playing import Play
+from orchestrator.features.forecast.simulation import Simulation
 
 
-def image_effects(play: Play) -> Iterator[Effect]:
+def image_effects(simulation: Simulation) -> Iterator[Effect]:
     """Yields an effect for each named image that only the lost nodes keep."""
-    for name in sorted({name for name, _ in images_only_on(play.before, set(filter(play.is_lost, play.node_ids)))}):
+    for name in sorted(
+        {name for name, _ in images_only_on(simulation.before, set(filter(simulation.is_lost, simulation.node_ids)))}
+    ):
         advice = "keep the sources to build it again, or push it to a registry"
         yield Effect(type="image", name=name, outcome=NEEDS_PERSON, reason="no other node keeps it", advice=advice)
 
 
-def failed_fetches(play: Play, services: Sequence[Service]) -> list[Effect]:
+def failed_fetches(simulation: Simulation, services: Sequence[Service]) -> list[Effect]:
     """Returns an effect for each image that a service would need after a failover, but that the new node has failed to pull."""
     effects: dict[str, Effect] = {}
     for service in services:
-        for node in _new_primary_nodes(play, service):
-            needed = {(service.id, image.name, image.digest) for image in images_of(play.before, service)}
+        for node in _new_primary_nodes(simulation, service):
+            needed = {(service.id, image.name, image.digest) for image in images_of(simulation.before, service)}
             for failure in node.description.failed_fetches:
                 if (failure.service_id, failure.name, failure.digest) in needed:
                     effects[failure.name] = Effect(
@@ -37,9 +39,11 @@ def failed_fetches(play: Play, services: Sequence[Service]) -> list[Effect]:
     return list(effects.values())
 
 
-def _new_primary_nodes(play: Play, service: Service) -> list[Node]:
+def _new_primary_nodes(simulation: Simulation, service: Service) -> list[Node]:
     """The nodes that become the primary nodes of the service's volumes."""
-    leaving = (each for each in failover_volumes(play.before, service) if each.home.node_id in play.node_ids)
-    moved = filter(None, (play.after.volumes.get(each.id) for each in leaving))
-    node_ids = {each.home.node_id for each in moved}.difference(play.node_ids)
-    return list(filter(None, map(play.before.nodes.get, sorted(node_ids))))
+    leaving = (
+        each for each in failover_volumes(simulation.before, service) if each.home.node_id in simulation.node_ids
+    )
+    moved = filter(None, (simulation.after.volumes.get(each.id) for each in leaving))
+    node_ids = {each.home.node_id for each in moved}.difference(simulation.node_ids)
+    return list(filter(None, map(simulation.before.nodes.get, sorted(node_ids))))

@@ -14,19 +14,21 @@ from swarm.v1.overview_pb2 import Effect
 from swarm.v1.types_pb2 import ServiceSpec
 
 from orchestrator.core.queries.quorums import QuorumMember, majority_of, members_of
-from orchestrator.features.forecast.playing import Play
+from orchestrator.features.forecast.simulation import Simulation
 from orchestrator.features.forecast.volumes import MORE_MANAGERS
 
 _DECLARE = f"if they replicate each other, give them the label {QUORUM_LABEL}=NAME, and no failover"
 
 
-def set_member_outcome(play: Play, quorum: Quorum, effect: Effect, volumes: list[Effect]) -> None:
+def set_member_outcome(simulation: Simulation, quorum: Quorum, effect: Effect, volumes: list[Effect]) -> None:
     """Sets the outcome in `effect` for a service that is a member of a quorum.
 
     `volumes` has the effects on its lost volumes. The list is cleared if a majority still has their data."""
-    before, after = members_of(play.before, quorum), members_of(play.after, quorum)
+    before, after = members_of(simulation.before, quorum), members_of(simulation.after, quorum)
     needed, healthy = majority_of(len(before)), {each.name for each in after if each.is_healthy}
-    kept = [each for each in before if each.is_healthy and each.name in healthy and not play.is_lost(each.node_id)]
+    kept = [
+        each for each in before if each.is_healthy and each.name in healthy and not simulation.is_lost(each.node_id)
+    ]
     left = f"{len(kept)} of {len(before)} members"
     if sum(each.is_healthy for each in before) < needed:
         effect.outcome, effect.reason = UNKNOWN, f"its quorum {quorum.name} has no majority now"
@@ -34,21 +36,21 @@ def set_member_outcome(play: Play, quorum: Quorum, effect: Effect, volumes: list
         volumes.clear()
         if len(healthy) < len(before):
             effect.reason = f"its quorum {quorum.name} would keep a majority, {left}, and so all its data"
-        if effect.reason and not play.has_quorum:
+        if effect.reason and not simulation.has_quorum:
             effect.outcome, effect.advice = UNKNOWN, MORE_MANAGERS
             effect.reason += "; but no manager would take the lost ones out of the load balancers"
     elif len(healthy) >= needed:
         effect.outcome = LOSES_DATA if volumes else RETURNS
         effect.reason = f"its quorum {quorum.name} would keep only {left}, until the others start on other nodes"
-        effect.seconds = ceil(round(max(play.outages.get(each.service.id, 0.0) for each in before), 3))
+        effect.seconds = ceil(round(max(simulation.outages.get(each.service.id, 0.0) for each in before), 3))
     else:
-        effect.outcome, effect.advice = NEEDS_PERSON, _advice_to_keep_majority(play, before)
+        effect.outcome, effect.advice = NEEDS_PERSON, _advice_to_keep_majority(simulation, before)
         effect.reason = f"its quorum {quorum.name} would keep only {left}, which is no majority"
 
 
-def _advice_to_keep_majority(play: Play, members: Sequence[QuorumMember]) -> str:
-    if len(members) < 3 or len(play.node_ids) > 1:
-        return f"run {2 * len(play.node_ids) + 1} members, each on its own host"
+def _advice_to_keep_majority(simulation: Simulation, members: Sequence[QuorumMember]) -> str:
+    if len(members) < 3 or len(simulation.node_ids) > 1:
+        return f"run {2 * len(simulation.node_ids) + 1} members, each on its own host"
     if not all(each.is_healthy for each in members):
         return f"repair the members that are not healthy now; {swarmctl('status')} names them"
     names = sorted({each.service.spec.name for each in members})

@@ -20,63 +20,69 @@ from orchestrator.core.store import Snapshot
 from orchestrator.core.volumes.copies import can_run
 from orchestrator.core.volumes.members import group_of
 from orchestrator.core.volumes.node_data import NodeData
-from orchestrator.features.forecast.playing import Play, missing_image
 from orchestrator.features.forecast.quorums import adjust_member_volume_effects, set_member_outcome
+from orchestrator.features.forecast.simulation import Simulation, missing_image
 from orchestrator.features.forecast.volumes import MORE_MANAGERS, data_effects
 
 
-def service_effects(play: Play, services: Sequence[types.Service], data: Sequence[NodeData]) -> list[Effect]:
+def service_effects(
+    simulation: Simulation, services: Sequence[types.Service], data: Sequence[NodeData]
+) -> list[Effect]:
     """The effects on the services, and on the lost `data` that they need."""
-    before, after = TaskCounts(play.before), TaskCounts(play.after)
+    before, after = TaskCounts(simulation.before), TaskCounts(simulation.after)
     effects: dict[str, Effect] = {}
     volumes: dict[str, Effect] = {}
     for service in services:
         effect = effects[service.spec.name] = Effect(type="service", name=service.spec.name, outcome=UNAFFECTED)
         effect.ready_before, effect.ready_after = before.of(service).healthy, after.of(service).healthy
-        lost = data_effects(play, [each for each in data if service.spec.name in each.services])
+        lost = data_effects(simulation, [each for each in data if service.spec.name in each.services])
         is_idle = service.stopped or not (service.spec.schedule.cron or before.of(service).expected)
         quorum = quorum_of(service.spec)
-        peers = group_of(play.before, service.spec) if lost or quorum else []
+        peers = group_of(simulation.before, service.spec) if lost or quorum else []
         if peers:
-            stay = (each for peer in peers for each in play.after.services.named(peer.name) if after.of(each).healthy)
+            stay = (
+                each for peer in peers for each in simulation.after.services.named(peer.name) if after.of(each).healthy
+            )
             adjust_member_volume_effects(peers, lost, others_stay=any(stay), is_declared=bool(quorum))
-        if quorum and service.spec in peers and not is_idle and play.is_complete:
-            set_member_outcome(play, quorum, effect, lost)
+        if quorum and service.spec in peers and not is_idle and simulation.is_complete:
+            set_member_outcome(simulation, quorum, effect, lost)
         elif not is_idle:
-            _set_service_outcome(play, service, effect, lost, after.problem(service))
+            _set_service_outcome(simulation, service, effect, lost, after.problem(service))
         for volume in lost:
             volumes.setdefault(volume.name, volume)
-    _propagate_to_clients(play.before, services, effects)
+    _propagate_to_clients(simulation.before, services, effects)
     return [*effects.values(), *volumes.values()]
 
 
 def _set_service_outcome(
-    play: Play, service: types.Service, effect: Effect, volumes: Sequence[Effect], problem: str
+    simulation: Simulation, service: types.Service, effect: Effect, volumes: Sequence[Effect], problem: str
 ) -> None:
-    if not play.is_complete:
+    if not simulation.is_complete:
         effect.outcome, effect.reason = UNKNOWN, "the forecast needed too many steps"
         return
     if is_job(service.spec):
-        demand = full_demand(play.after, service.id, service.spec.task)
-        runs = play.has_quorum and any(can_run(node, [demand]) for node in play.after.nodes)
-        runs = runs and not missing_image(play.after, service.spec.task)
+        demand = full_demand(simulation.after, service.id, service.spec.task)
+        runs = simulation.has_quorum and any(can_run(node, [demand]) for node in simulation.after.nodes)
+        runs = runs and not missing_image(simulation.after, service.spec.task)
     elif not effect.ready_before and not volumes:
         effect.outcome, effect.reason = UNKNOWN, "it has no ready task now"
         return
-    elif effect.ready_after and service.id not in play.outages:
-        _set_outcome_without_outage(play, service, effect, volumes)
+    elif effect.ready_after and service.id not in simulation.outages:
+        _set_outcome_without_outage(simulation, service, effect, volumes)
         return
     elif runs := bool(effect.ready_after):
-        _set_outcome_after_replacement(play, service, effect)
+        _set_outcome_after_replacement(simulation, service, effect)
     for volume in volumes:
         if runs or volume.outcome != LOSES_DATA:
             inherit(effect, volume)
     if not runs and all(each.outcome == LOSES_DATA for each in volumes):  # so no volume is the cause
         effect.outcome = NEEDS_PERSON
-        effect.reason, effect.advice = _why_no_ready_task(play, service, problem)
+        effect.reason, effect.advice = _why_no_ready_task(simulation, service, problem)
 
 
-def _set_outcome_without_outage(play: Play, service: types.Service, effect: Effect, volumes: Sequence[Effect]) -> None:
+def _set_outcome_without_outage(
+    simulation: Simulation, service: types.Service, effect: Effect, volumes: Sequence[Effect]
+) -> None:
     """Completes the effect on a service that had a ready task all the time."""
     if effect.ready_after < effect.ready_before:
         effect.reason = f"it would keep {effect.ready_after} of {effect.ready_before} tasks"
@@ -89,29 +95,29 @@ def _set_outcome_without_outage(play: Play, service: types.Service, effect: Effe
             if volume.outcome == NEEDS_PERSON:  # a copy could harm a database that replicates itself
                 volume.outcome, volume.advice = UNKNOWN, ""
                 volume.reason = f"the other tasks of {effect.name} may have the same data"
-    elif effect.reason and not play.has_quorum:
+    elif effect.reason and not simulation.has_quorum:
         effect.outcome, effect.advice = UNKNOWN, MORE_MANAGERS
         effect.reason += ", but no manager would take the lost ones out of the load balancers"
-    elif hold := find_drain_block(play.after, service, play.now, play.node_ids):
+    elif hold := find_drain_block(simulation.after, service, simulation.now, simulation.node_ids):
         effect.reason, effect.advice = hold
         effect.is_left_running = True
-    elif hold := find_lasting_block(play.after, service, play.now):
+    elif hold := find_lasting_block(simulation.after, service, simulation.now):
         effect.reason, effect.advice = hold
 
 
-def _set_outcome_after_replacement(play: Play, service: types.Service, effect: Effect) -> None:
+def _set_outcome_after_replacement(simulation: Simulation, service: types.Service, effect: Effect) -> None:
     effect.outcome, effect.reason = RETURNS, "its tasks would start on another node"
-    effect.seconds = ceil(round(play.outages[service.id], 3))
+    effect.seconds = ceil(round(simulation.outages[service.id], 3))
     for mount in service.spec.task.container.mounts:
         if mount.type == types.MOUNT_TYPE_BIND:
             effect.outcome, effect.reason = UNKNOWN, f"its new host may have other files in {mount.source}"
 
 
-def _why_no_ready_task(play: Play, service: types.Service, problem: str) -> tuple[str, str]:
+def _why_no_ready_task(simulation: Simulation, service: types.Service, problem: str) -> tuple[str, str]:
     """Why the service gets no ready task, and what would prevent that."""
-    if not play.has_quorum:
+    if not simulation.has_quorum:
         return "the managers would have no quorum", MORE_MANAGERS
-    if image := missing_image(play.after, service.spec.task):
+    if image := missing_image(simulation.after, service.spec.task):
         return f"no other node has its image {image}", f"{swarmctl('status')} says why no second node keeps it"
     return problem or "no other node can run it", swarmctl("service explain {}", service.spec.name)
 

@@ -35,23 +35,23 @@ from orchestrator.core.volumes.node_data import NodeData, data_of_node
 from orchestrator.core.volumes.sets import volumes_with_later_writes
 from orchestrator.core.volumes.slots import nodes_last_using_volume
 from orchestrator.features.findings.storage.remedies import command_to_set_copies
-from orchestrator.features.forecast.playing import Play
+from orchestrator.features.forecast.simulation import Simulation
 
 MORE_MANAGERS = "add managers, so that a majority is left: " + swarmctl("node promote NODE")
 
 
-def lost_data(play: Play) -> list[NodeData]:
+def lost_data(simulation: Simulation) -> list[NodeData]:
     """The volumes and host directories on the lost nodes."""
-    lost = (play.before.nodes[node_id] for node_id in sorted(play.node_ids) if play.is_lost(node_id))
-    return [each for node in lost for each in data_of_node(play.before, node)]
+    lost = (simulation.before.nodes[node_id] for node_id in sorted(simulation.node_ids) if simulation.is_lost(node_id))
+    return [each for node in lost for each in data_of_node(simulation.before, node)]
 
 
-def data_effects(play: Play, found: Sequence[NodeData]) -> list[Effect]:
+def data_effects(simulation: Simulation, found: Sequence[NodeData]) -> list[Effect]:
     """Returns one effect for each volume or directory name, even if several lost nodes have that name."""
-    return [_data_effect(play, each) for _, each in sorted({each.name: each for each in found}.items())]
+    return [_data_effect(simulation, each) for _, each in sorted({each.name: each for each in found}.items())]
 
 
-def _data_effect(play: Play, data: NodeData) -> Effect:
+def _data_effect(simulation: Simulation, data: NodeData) -> Effect:
     effect = Effect(type=data.type, name=data.name, outcome=NEEDS_PERSON)
     if data.is_directory:
         effect.reason, effect.advice = "only its host has these files", "keep the files in a volume with copies"
@@ -68,90 +68,96 @@ def _data_effect(play: Play, data: NodeData) -> Effect:
         effect.reason = "it is anonymous, so its task would start without it on another node"
         effect.advice = "mount a named volume at its path, so that the task waits for its data"
     else:
-        return _volume_effect(play, data.name, data.node_id)
+        return _volume_effect(simulation, data.name, data.node_id)
     return effect
 
 
-def _volume_effect(play: Play, name: str, node_id: str) -> Effect:
-    after, volume = play.after, volume_named(play.after, name)
-    effect = Effect(type="volume", name=name, outcome=NEEDS_PERSON, advice=_advice_to_enable_failover(play, volume))
-    before = volume_named(play.before, name)
+def _volume_effect(simulation: Simulation, name: str, node_id: str) -> Effect:
+    after, volume = simulation.after, volume_named(simulation.after, name)
+    effect = Effect(
+        type="volume", name=name, outcome=NEEDS_PERSON, advice=_advice_to_enable_failover(simulation, volume)
+    )
+    before = volume_named(simulation.before, name)
     is_backup_lost = volume.backup.node_id == node_id and left_behind(volume, "another node") is not None
     if volume.home.node_id != node_id and volume.home.contents_at.ToNanoseconds():
         effect.outcome, effect.advice = LOSES_DATA, ""
         effect.reason = f"its copy on {after.nodes.name_of(volume.home.node_id)} would take over"
-        _record_writes_missing_from_copy(play, effect, before, volume.home.contents_at)
+        _record_writes_missing_from_copy(simulation, effect, before, volume.home.contents_at)
         if ahead := list(volumes_with_later_writes(after, name, volume.rewind)):
             effect.ahead.extend(ahead)
             effect.reason += f", but later writes would remain in {some_of(ahead)}, so their data may not match"
-            effect.advice = _advice_to_fail_over_together(play, before, volume_named(play.before, ahead[0]))
-        effect.reason += _checksum_warning(play, volume.home.comparison)
-        is_recent = play.began - seconds_of(effect.data_since) <= max_recent_copy_age(before)
+            effect.advice = _advice_to_fail_over_together(simulation, before, volume_named(simulation.before, ahead[0]))
+        effect.reason += _checksum_warning(simulation, volume.home.comparison)
+        is_recent = simulation.began - seconds_of(effect.data_since) <= max_recent_copy_age(before)
         effect.is_routine = is_recent and not ahead and not volume.home.comparison.differing
     elif (copy := newest_copy(after, volume)) is not None:
         effect.reason = f"its copy on {node_name(copy.node)} would not take over by itself"
-        _record_writes_missing_from_copy(play, effect, before, copy.held.contents_at)
-        if _may_copy_be_newer_than_backup(play, before, copy):
+        _record_writes_missing_from_copy(simulation, effect, before, copy.held.contents_at)
+        if _may_copy_be_newer_than_backup(simulation, before, copy):
             effect.outcome, effect.advice = UNKNOWN, "ask again in a few minutes"
             effect.reason = (
                 f"its copy on {node_name(copy.node)} would take over only if it is newer than the latest backup, "
                 "which the managers do not know yet"
             )
-        effect.reason += _checksum_warning(play, copy.held.comparison)
+        effect.reason += _checksum_warning(simulation, copy.held.comparison)
     elif volume.backup.HasField("contents_at") and not is_backup_lost:
         effect.reason = "only its backup would be left"
-        _record_lost_writes(play, effect, volume.backup.contents_at)
+        _record_lost_writes(simulation, effect, volume.backup.contents_at)
     else:
         effect.reason = "no known copy or backup of it would be left"
-    effect.is_routine |= _awaits_first_copy(play, before)
+    effect.is_routine |= _awaits_first_copy(simulation, before)
     return effect
 
 
-def _record_lost_writes(play: Play, effect: Effect, contents_at: Timestamp) -> None:
+def _record_lost_writes(simulation: Simulation, effect: Effect, contents_at: Timestamp) -> None:
     """Records in `effect` that all writes after `contents_at` would be lost."""
     effect.data_since.CopyFrom(contents_at)
-    effect.lost_seconds = max(1, math.ceil(play.began - seconds_of(contents_at)))
+    effect.lost_seconds = max(1, math.ceil(simulation.began - seconds_of(contents_at)))
 
 
-def _record_writes_missing_from_copy(play: Play, effect: Effect, volume: types.Volume, contents_at: Timestamp) -> None:
+def _record_writes_missing_from_copy(
+    simulation: Simulation, effect: Effect, volume: types.Volume, contents_at: Timestamp
+) -> None:
     """Records in `effect` how many seconds of writes a copy of the time `contents_at` lacks.
 
     Nodes report the time of a copy only every REPORT_INTERVAL seconds. So a copy that is on time is assumed to lack the
     writes of one copy interval, whatever time its report has."""
-    _record_lost_writes(play, effect, contents_at)
-    report = report_of(play.before.nodes.get(volume.home.node_id), volume)
+    _record_lost_writes(simulation, effect, contents_at)
+    report = report_of(simulation.before.nodes.get(volume.home.node_id), volume)
     interval = max(seconds_of(volume.spec.copies.every) or DEFAULT_COPY_INTERVAL, seconds_of(report.shortest_interval))
-    if _is_being_copied(play, volume) and effect.lost_seconds <= REPORT_INTERVAL + 2 * interval:
+    if _is_being_copied(simulation, volume) and effect.lost_seconds <= REPORT_INTERVAL + 2 * interval:
         effect.lost_seconds = math.ceil(interval)
 
 
-def _is_being_copied(play: Play, volume: types.Volume) -> bool:
+def _is_being_copied(simulation: Simulation, volume: types.Volume) -> bool:
     """Whether the volume's primary node makes copies, and reports no failure."""
-    if not volume.spec.copies.count or is_lost(play.before, volume):
+    if not volume.spec.copies.count or is_lost(simulation.before, volume):
         return False
-    return not report_of(play.before.nodes[volume.home.node_id], volume).problem
+    return not report_of(simulation.before.nodes[volume.home.node_id], volume).problem
 
 
-def _awaits_first_copy(play: Play, volume: types.Volume) -> bool:
+def _awaits_first_copy(simulation: Simulation, volume: types.Volume) -> bool:
     """Whether the volume will fail over once its first copy is complete, and that copy is not late yet."""
-    if not play.has_quorum or not volume.spec.copies.HasField("failover") or copies_of(play.before, volume):
+    if not simulation.has_quorum or not volume.spec.copies.HasField("failover") or copies_of(simulation.before, volume):
         return False
-    is_new = play.began - seconds_of(volume.home.since) <= max_recent_copy_age(volume)
-    return is_new and bool(volume.copies) and _is_being_copied(play, volume)
+    is_new = simulation.began - seconds_of(volume.home.since) <= max_recent_copy_age(volume)
+    return is_new and bool(volume.copies) and _is_being_copied(simulation, volume)
 
 
-def _checksum_warning(play: Play, comparison: types.CopyComparison) -> str:
+def _checksum_warning(simulation: Simulation, comparison: types.CopyComparison) -> str:
     """A clause to append to a sentence about a copy, if its files are known to differ or their check is overdue."""
     return (
-        f"; that copy {last_compared(comparison)}" if comparison.differing or is_overdue(comparison, play.now) else ""
+        f"; that copy {last_compared(comparison)}"
+        if comparison.differing or is_overdue(comparison, simulation.now)
+        else ""
     )
 
 
-def _advice_to_fail_over_together(play: Play, volume: types.Volume, ahead: types.Volume) -> str:
+def _advice_to_fail_over_together(simulation: Simulation, volume: types.Volume, ahead: types.Volume) -> str:
     """The advice that makes `volume` and `ahead` return to the same moment in a failover.
 
     `ahead` is a volume that would otherwise keep later writes."""
-    before, name = play.before, ahead.spec.name
+    before, name = simulation.before, ahead.spec.name
     user = min(users_of(before, ahead), key=lambda each: each.spec.name)
     is_apart = nodes_last_using_volume(before, user, name) != {volume.home.node_id}
     if group_of(before, user.spec) or (is_apart and has_slot_volumes(user.spec.task)):
@@ -164,20 +170,20 @@ def _advice_to_fail_over_together(play: Play, volume: types.Volume, ahead: types
             command = swarmctl("volume update --before {} --after {} {}", "", "", each.spec.name)
             command = origin_of(before, each.spec.labels).lasting(command)
             return f"remove the --before and --after commands, so that both are copied at one instant: {command}"
-    return _advice_to_enable_failover(play, ahead)
+    return _advice_to_enable_failover(simulation, ahead)
 
 
-def _may_copy_be_newer_than_backup(play: Play, volume: types.Volume, copy: CompleteCopy) -> bool:
+def _may_copy_be_newer_than_backup(simulation: Simulation, volume: types.Volume, copy: CompleteCopy) -> bool:
     """Whether the copy may be newer than the backup by now, although its report says otherwise.
 
     A newer backup prevents a failover. But nodes report their copies up to two minutes late."""
-    is_copied = _is_being_copied(play, volume)
+    is_copied = _is_being_copied(simulation, volume)
     is_behind = copy.held.contents_at.ToNanoseconds() <= volume.backup.contents_at.ToNanoseconds()
-    return is_copied and is_behind and play.has_quorum and volume.spec.copies.HasField("failover")
+    return is_copied and is_behind and simulation.has_quorum and volume.spec.copies.HasField("failover")
 
 
-def _advice_to_enable_failover(play: Play, volume: types.Volume) -> str:
+def _advice_to_enable_failover(simulation: Simulation, volume: types.Volume) -> str:
     name, copies = volume.spec.name, volume.spec.copies
     if not copies.count or not copies.HasField("failover"):
-        return command_to_set_copies(play.after, volume, copies.count or 1, failover="30s")
-    return "check its copies: " + swarmctl("volume inspect {}", name) if play.has_quorum else MORE_MANAGERS
+        return command_to_set_copies(simulation.after, volume, copies.count or 1, failover="30s")
+    return "check its copies: " + swarmctl("volume inspect {}", name) if simulation.has_quorum else MORE_MANAGERS

@@ -83,7 +83,7 @@ class _FixedImageHolders(ImageHolders):
         return []
 
 
-class Play:
+class Simulation:
     """Simulates how the swarm reacts to the loss, drain or reboot of the nodes `node_ids`.
 
     `before` and `after` are the snapshots before and after the simulation. `began` and `now` are its wall-clock times."""
