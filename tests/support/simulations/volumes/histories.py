@@ -19,7 +19,7 @@ from orchestrator.core.volumes.usage import services_using
 from tests.support.simulations.volumes.hosts import Disk
 from tests.support.simulations.volumes.world import VolumeWorld
 
-COMMAND = re.compile(r"swarmctl (volume promote|volume restore --at|volume rm|service move) ([^,;(<]*)")
+COMMAND = re.compile(r"swarmctl (volume promote|volume restore --at|volume rm|service move) ((?:(?!\. )[^,;(<])*)")
 SETUPS = (
     {"data": set()},
     {"data": {"copies"}},
