@@ -179,7 +179,7 @@ DEFECTS = {
     ),
     "no versions": (volume_versions, "compare", lambda *_: volume_versions.Relation.OLDER),
     "no conflicts": (known_contents, "may_conflict", lambda *_: False),
-    "no wait": (OldWriters, "why_wait", lambda *_: ""),
+    "no wait": (OldWriters, "why_task_must_wait", lambda *_: ""),
 }
 
 

@@ -209,7 +209,7 @@ class Operator:
             about, host.disk.volumes[name] = world.latest[name]
             host.disk.used_at[name] = world.now
             backup = volume_versions.summary(name, about) if volume_versions.has_version(about) else None
-            host.history.restored(name, backup, backup)
+            host.history.record_restore(name, backup, backup)
             world.give_up(name, but=host.disk.volumes[name])
             world.given_up[name] -= host.disk.volumes[name]
             world.report_volumes(node_id)
