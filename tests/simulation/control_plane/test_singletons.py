@@ -5,6 +5,7 @@ import random
 import pytest
 from swarm.basics.errors import FailedPrecondition
 from swarm.basics.names import SINGLETON_LABEL
+from swarm.specs.scheduling import declarations
 from swarm.specs.scheduling.leases import CLOCK_ERROR
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import UpdateServiceRequest
@@ -197,12 +198,16 @@ def test_a_slot_never_runs_twice(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("defect", ["counts_from_answer", "clock_sleeps", "short wait", "forgets removed services"])
+@pytest.mark.parametrize(
+    "defect", ["counts_from_answer", "clock_sleeps", "short wait", "forgets removed services", "no label"]
+)
 def test_a_planted_defect_is_noticed(defect: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if defect == "short wait":
         monkeypatch.setattr(leases, "TAKEOVER_DELAY", 15.0)
     elif defect == "forgets removed services":
         monkeypatch.setattr(singletons, "_tasks_of_removed_services", lambda *_: ())
+    elif defect == "no label":
+        monkeypatch.setattr(declarations, "SINGLETON_LABEL", "misspelled")
     with pytest.raises(AssertionError, match="runs twice"):
         for seed in range(100):
             live(seed, **({} if " " in defect else {defect: True}))

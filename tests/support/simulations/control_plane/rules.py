@@ -9,10 +9,12 @@ from swarm.specs.scheduling.modes import current_replicas, is_job, mode_name, re
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     DATA_ROLE_DATABASE,
+    DEPENDENCY_CONDITION_COMPLETED,
     NODE_STATE_READY,
     PUBLISH_MODE_HOST,
     REBALANCE_AUTO,
     TASK_STATE_ASSIGNED,
+    TASK_STATE_COMPLETE,
     TASK_STATE_FAILED,
     TASK_STATE_ORPHANED,
     TASK_STATE_READY,
@@ -22,10 +24,10 @@ from swarm.v1.types_pb2 import (
     UPDATE_STATE_PAUSED,
     UPDATE_STATE_ROLLBACK_PAUSED,
     Service,
+    ServiceDependency,
     Task,
 )
 
-from orchestrator.core.controllers.dependencies import unmet_dependency
 from orchestrator.core.controllers.disruption import find_lasting_block
 from orchestrator.core.controllers.overlaps import MAX_STOPPING
 from orchestrator.core.queries.pods import main_of
@@ -74,6 +76,19 @@ def _awaits_restart(snapshot: Snapshot, task: Task) -> bool:
         return False
     slot = snapshot.tasks.in_slot(task.service_id, slot_key(task))
     return restart_at(task, slot, snapshot.revisions[task.revision_id].spec.task.restart) is not None
+
+
+def _is_paused(service: Service) -> bool:
+    return service.update_status.state in (UPDATE_STATE_PAUSED, UPDATE_STATE_ROLLBACK_PAUSED)
+
+
+def _may_be_unmet(snapshot: Snapshot, dependency: ServiceDependency) -> bool:
+    """Whether a service may still wait for this dependency in a cluster at rest."""
+    if (other := snapshot.services.by_name(dependency.service)) is None:
+        return False
+    goal = TASK_STATE_COMPLETE if dependency.condition == DEPENDENCY_CONDITION_COMPLETED else TASK_STATE_RUNNING
+    tasks = filter(is_wanted, snapshot.tasks.of_service(other.id))
+    return other.waiting or other.stopped or _is_paused(other) or any(task.status.state != goal for task in tasks)
 
 
 def _memory_of(snapshot: Snapshot, task: Task) -> int:
@@ -277,7 +292,7 @@ class Rules:
         }
         for service in snapshot.services:
             assert not service.removing, f"service {service.spec.name} is still being removed"
-            paused = service.update_status.state in (UPDATE_STATE_PAUSED, UPDATE_STATE_ROLLBACK_PAUSED)
+            paused = _is_paused(service)
             current: dict[SlotKey, list[Task]] = defaultdict(list)
             for task in snapshot.tasks.of_service(service.id):
                 if task.desired_state <= TASK_STATE_RUNNING and not task.canary:
@@ -289,7 +304,8 @@ class Rules:
                 assert not current, f"{service.spec.name} is stopped and has tasks"
                 continue
             if service.waiting:
-                assert unmet_dependency(snapshot, service, world.now), f"{service.spec.name} waits for nothing"
+                has_reason = any(_may_be_unmet(snapshot, each) for each in service.spec.depends_on)
+                assert has_reason, f"{service.spec.name} waits for nothing"
                 continue
             if find_lasting_block(snapshot, service, world.now):
                 assert any(is_unplaceable(tasks[0]) for tasks in current.values()), f"nothing holds {service.spec.name}"
